@@ -11,6 +11,7 @@ use networks::cluster::definitions;
 use packet_trace::Namespace;
 use system::message::quote;
 
+use crate::probes::Coverage;
 use crate::probes::cluster_ports::{self, ClusterPorts};
 use crate::probes::sender::Sender;
 
@@ -27,15 +28,6 @@ pub struct ClusterFindings {
     pub of_hosts: Vec<Problem>,
 }
 
-/// Which of the cluster's problems are reported.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Coverage {
-    /// All problems.
-    WholeHost,
-    /// Only the problems that can affect the networks that are examined.
-    OnlyNetworks,
-}
-
 /// Returns the VNI and the name of each overlay among `networks`.
 pub(crate) fn list_overlays(networks: &[NetworkConfig]) -> Vec<(Vni, &String)> {
     networks.iter().filter_map(|network| Some((definitions::definition(network)?.vni, &network.name))).collect()
@@ -44,18 +36,17 @@ pub(crate) fn list_overlays(networks: &[NetworkConfig]) -> Vec<(Vni, &String)> {
 /// Examines the whole host. `status` is the agent's, and `seeds` are hosts that the agent may not have reached yet.
 #[must_use]
 pub fn examine(status: Option<&Status>, seeds: &[IpAddr], networks: &[NetworkConfig]) -> ClusterFindings {
-    examine_with(&mut Sender::new(&Namespace::host()), status, seeds, networks, Coverage::WholeHost)
+    let own_ports = cluster_ports::probe(&mut Sender::new(&Namespace::host()), status, seeds, networks);
+    examine_with(own_ports, status, networks, Coverage::WholeHost)
 }
 
-/// Like [`examine`], for a caller that sends further probes.
+/// Like [`examine`], for a caller that has probed this host's ports.
 pub(crate) fn examine_with(
-    sender: &mut Sender<'_>,
+    own_ports: ClusterPorts,
     status: Option<&Status>,
-    seeds: &[IpAddr],
     networks: &[NetworkConfig],
     coverage: Coverage,
 ) -> ClusterFindings {
-    let own_ports = cluster_ports::probe(sender, status, seeds, networks);
     let Some(status) = status else { return ClusterFindings { own_ports, ..ClusterFindings::default() } };
     ClusterFindings {
         own_ports,
@@ -133,23 +124,20 @@ fn list_host_problems(status: &Status, networks: &[NetworkConfig], coverage: Cov
 /// reported as unreachable. Removing a host is advised only if the fault cannot be this host's, or a wrong key.
 fn unreachable_host_problem(status: &Status, host: &Host) -> Problem {
     let Host { name, down, address, .. } = host;
-    let problem = if *down {
-        let advice = if !status.hosts.iter().any(Host::has_contact) {
-            "this host reaches no other host, so check its own network, VPN and cluster key first; then start that host"
-                .to_owned()
-        } else if status.problems.iter().any(|problem| is_about(problem, host)) {
-            "run `cnm status` on that host".to_owned()
-        } else {
-            format!("start that host; if it is gone for good, run: cnm cluster rm {}", quote(name))
-        };
-        Problem::error(format!("{name} is down"), advice)
+    let msg = if *down {
+        format!("{name} is down")
     } else {
-        let msg = format!("the agent of {name} is unreachable, so this host may miss container changes there");
-        let port = address.port();
-        Problem::error(
-            msg,
-            format!("run `cnm status` on that host; if its agent runs, open UDP port {port} between the hosts"),
-        )
+        format!("the agent of {name} is unreachable, so this host may miss container changes there")
     };
-    Problem { host: Some(name.clone()), ..problem }
+    let advice = if !*down {
+        format!("run `cnm status` on that host; if its agent runs, open UDP port {} between the hosts", address.port())
+    } else if !status.hosts.iter().any(Host::has_contact) {
+        "this host reaches no other host, so check its own network, VPN and cluster key first; then start that host"
+            .to_owned()
+    } else if status.problems.iter().any(|problem| is_about(problem, host)) {
+        "run `cnm status` on that host".to_owned()
+    } else {
+        format!("start that host; if it is gone for good, run: cnm cluster rm {}", quote(name))
+    };
+    Problem { host: Some(name.clone()), ..Problem::error(msg, advice) }
 }

@@ -25,7 +25,7 @@ use networks::store::podman::is_in_unmanaged_network;
 use packet_trace::{Cause, CauseKind, DroppingRule, Fault};
 
 use super::ProbedConnection;
-use super::way_out::WayOut;
+use super::routed::RoutedAddress;
 use crate::firewall_remedy::with_all_pods;
 
 /// A network whose containers cannot open a connection to the outside.
@@ -41,7 +41,7 @@ pub struct CutOff {
 /// A dropped probe from a container to the outside.
 pub(super) struct Loss<'a> {
     pub(super) network: &'a NetworkConfig,
-    pub(super) way_out: &'a WayOut<'a>,
+    pub(super) way_out: &'a RoutedAddress<'a>,
     pub(super) to: SocketAddr,
     pub(super) cause: &'a Cause,
     /// Whether another project's plugins have connected the containers. Their administrator may want the drop.
@@ -79,10 +79,8 @@ pub(super) fn explain(loss: &Loss<'_>) -> Result<CutOff, Error> {
 /// Returns the problem of a container that leaves through podman's own network, if `probe` was not masqueraded.
 pub(super) fn explain_flushed_netavark(saved: &SavedResult, probe: &ProbedConnection) -> Option<CutOff> {
     let has_no_firewall = || netavark::read_firewall_driver() == Ok(FirewallDriver::Named("none".into()));
-    if probe.cause.as_ref()?.fault != Some(Fault::NoMasquerading)
-        || is_in_unmanaged_network(probe.from)
-        || has_no_firewall()
-    {
+    let lacks_masquerading = probe.cause.as_ref()?.fault == Some(Fault::NoMasquerading);
+    if !lacks_masquerading || is_in_unmanaged_network(probe.from) || has_no_firewall() {
         return None;
     }
     let msg = format!("{} leaves through a network of podman that has lost its masquerading", display_name(saved));
@@ -214,15 +212,12 @@ fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &Dr
     // so the other firewall can accept them all. Otherwise, it should let in only replies and connections to published
     // ports.
     let has_gateway_mode = |subnet: &IpNet| network.driver_conf().gateway_mode(Family::of(subnet.addr())).is_some();
-    let rules = if network.ip_subnets().iter().all(has_gateway_mode) {
-        vec![outbound_match, inbound_match]
+    let mut rules = vec![outbound_match];
+    if network.ip_subnets().iter().all(has_gateway_mode) {
+        rules.push(inbound_match);
     } else {
-        vec![
-            outbound_match,
-            format!("{inbound_match} ct state established,related"),
-            format!("{inbound_match} ct status dnat"),
-        ]
-    };
+        rules.extend(["state established,related", "status dnat"].map(|ct| format!("{inbound_match} ct {ct}")));
+    }
     let command = to_remedy(&[accept_in_nftables(table, chain, &rules)]);
     format!("to let the containers bypass that chain, run: {command}")
 }

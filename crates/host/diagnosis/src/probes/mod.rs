@@ -10,9 +10,8 @@ mod outbound;
 mod outside_addresses;
 mod pods;
 mod ports;
-pub mod routed;
+pub(crate) mod routed;
 pub(crate) mod sender;
-mod way_out;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -27,7 +26,7 @@ use model::Family;
 use networks::properties::has_pod_routes;
 use networks::store::attachments::Attachments;
 use networks::store::snapshot::HostSnapshot;
-use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
+use packet_trace::{Cause, CauseKind, Namespace, Protocol, Verdict};
 use serde::Serialize;
 
 use self::cut_off::CutOff;
@@ -35,15 +34,13 @@ use self::outside_addresses::find_outside_addresses;
 use self::sender::Sender;
 use crate::firewall_remedy;
 
-/// Which published ports are probed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProbedPorts {
-    /// No port.
-    None,
-    /// Only the ports that this host's containers publish in the networks that are being checked.
-    OfNetworks,
-    /// All published ports, including the ports that this host forwards to containers on other hosts.
-    All,
+/// Which part of the host is examined.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Coverage {
+    /// All problems and published ports, including the ports that this host forwards to containers on other hosts.
+    WholeHost,
+    /// Only the problems that can affect the examined networks, and the ports of their containers on this host.
+    OnlyNetworks,
 }
 
 /// The results of the probes.
@@ -88,12 +85,12 @@ pub struct ProbedConnection {
 }
 
 /// Sends test packets from the `networks` to the outside, and from outside to the published `ports`. If that is not
-/// possible, the result's `not_probed` says why.
+/// possible, the result's `not_probed` says why. No port is probed if `ports` is `None`.
 pub(crate) fn run(
     sender: Sender<'_>,
     networks: &[NetworkConfig],
     attachments: &Attachments,
-    ports: ProbedPorts,
+    ports: Option<Coverage>,
 ) -> Probes {
     let mut results = Probes::default();
     // Send no test packets in rootless podman's namespace: a user-space proxy carries its connections to the outside.
@@ -106,11 +103,11 @@ pub(crate) fn run(
         for network in networks.iter().filter(|network| !network.driver_conf().is_internal()) {
             prober.probe_network(network)?;
             // `cnm check` and `cnm upgrade` probe no ports, and examine only the way out.
-            if ports != ProbedPorts::None && has_pod_routes(network) {
+            if ports.is_some() && has_pod_routes(network) {
                 prober.probe_pod_network(network)?;
             }
         }
-        prober.probe_ports(networks, ports)
+        ports.map_or(Ok(()), |coverage| prober.probe_ports(networks, coverage))
     });
     if let Err(error) = probed {
         results.not_probed.push(format!("connections through the firewall: {error}"));
@@ -123,7 +120,7 @@ pub(crate) fn run(
 /// the administrator is assumed to want that.
 pub fn check_attachment(runtime: &Runtime, network: &NetworkConfig, saved: &SavedResult) -> Result<(), Error> {
     let attachments = Attachments::new(vec![saved.clone()]);
-    let probes = run(Sender::new(&Namespace::host()), slice::from_ref(network), &attachments, ProbedPorts::None);
+    let probes = run(Sender::new(&Namespace::host()), slice::from_ref(network), &attachments, None);
     if let Some(error) = &probes.failure {
         runtime.note(format!("connections through the firewall were not tested: {error}"));
     }
@@ -135,7 +132,7 @@ pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     let snapshot = HostSnapshot::new(runtime);
     let networks = snapshot.networks_without_warnings()?;
     let attachments = snapshot.attachments()?;
-    let mut cut_off = run(Sender::new(&Namespace::host()), networks, attachments, ProbedPorts::None).cut_off;
+    let mut cut_off = run(Sender::new(&Namespace::host()), networks, attachments, None).cut_off;
     // Report a network only once if both address families are cut off.
     cut_off.dedup_by(|ipv6, ipv4| ipv6.network == ipv4.network);
     let describe =
@@ -151,12 +148,6 @@ struct Prober<'a> {
     /// The addresses that stand for machines outside the host.
     outside_addresses: HashMap<Family, Vec<IpAddr>>,
     results: &'a mut Probes,
-}
-
-impl<'a> Prober<'a> {
-    fn sender(&mut self) -> Result<&mut HostProbes<'a>, Error> {
-        self.sender.start()
-    }
 }
 
 impl ProbedConnection {

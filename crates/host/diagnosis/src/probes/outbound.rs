@@ -6,20 +6,18 @@
 use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
-use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_choice::has_foreign_link;
 use model::Family;
+use networks::default_drop::find_chain_that_closes_direct_access;
+use networks::properties::{forwarding_device, masquerades_ipv4};
 use packet_trace::{Entrance, Masquerading, Protocol};
 
 use super::cut_off::{self, Loss};
 use super::outside_addresses::INTERNET;
-use super::way_out::{self, WayOut};
-use super::{ProbedConnection, Prober, inconclusive};
-use crate::probes::routed::routed_addresses;
-use networks::default_drop::find_chain_that_closes_direct_access;
-use networks::properties::{forwarding_device, masquerades_ipv4};
+use super::routed::{RoutedAddress, find_way_out, routed_addresses};
+use super::{ProbedConnection, Prober, Probes, inconclusive};
 
 /// The destination port of the test packets. A firewall that limits outgoing connections most likely allows HTTPS.
 const HTTPS_PORT: u16 = 443;
@@ -27,19 +25,13 @@ const HTTPS_PORT: u16 = 443;
 /// conclude that the network cannot reach the outside, because a firewall rule may block just that container.
 const CONTAINERS_PER_NETWORK: usize = 3;
 
-/// A container, and the interface by which it leaves.
-type Client<'a> = (&'a SavedResult, WayOut<'a>);
-
 impl Prober<'_> {
     /// Tests for each address family whether a network's containers can reach the outside, and records the results.
     pub(super) fn probe_network(&mut self, network: &NetworkConfig) -> Result<(), Error> {
         let name = &network.name;
         let host = self.host;
         let attachments = self.attachments;
-        let mut addresses = Vec::new();
-        for saved in attachments.of(name) {
-            addresses.extend(routed_addresses(host, saved).into_iter().map(|routed| (saved, routed)));
-        }
+        let addresses = Vec::from_iter(attachments.of(name).flat_map(|saved| routed_addresses(host, saved)));
 
         // No probe tests the incoming connections to unpublished ports.
         if !addresses.is_empty()
@@ -53,29 +45,27 @@ impl Prober<'_> {
         for family in Family::BOTH {
             let outside_addresses = self.outside_addresses[&family].clone();
             let Some(&outside) = outside_addresses.first() else { continue };
-            let of_family = addresses.iter().filter(|(_, routed)| Family::of(routed.gateway) == family);
-            let clients = of_family.clone().filter_map(|(saved, routed)| {
-                Some((*saved, way_out::find(host, attachments, saved, routed, outside)?))
-            });
+            let of_family = addresses.iter().filter(|routed| Family::of(routed.gateway) == family);
+            let clients = of_family.clone().filter_map(|routed| find_way_out(host, attachments, *routed, outside));
             let mut clients = clients.take(CONTAINERS_PER_NETWORK).peekable();
             leaves_elsewhere |= clients.peek().is_none() && of_family.count() > 0;
             self.probe_family(network, clients, &outside_addresses)?;
         }
 
-        if leaves_elsewhere && self.results.outbound.len() == probed_before {
-            self.results
-                .not_probed
-                .push(format!("network {name}: its containers leave by other interfaces or routers"));
+        if self.results.outbound.len() > probed_before {
             return Ok(());
         }
-        // As a substitute for the probe, read the firewall's rules, and warn if they drop forwarded packets by default.
-        if self.results.outbound.len() == probed_before && forwarding_device(network).is_some() {
+        let Probes { not_probed, warnings, .. } = &mut *self.results;
+        if leaves_elsewhere {
+            not_probed.push(format!("network {name}: its containers leave by other interfaces or routers"));
+        } else if forwarding_device(network).is_some() {
             let reason = if addresses.is_empty() { "it has no running container" } else { "the host has no uplink" };
-            self.results.not_probed.push(format!("network {name}: {reason}"));
+            not_probed.push(format!("network {name}: {reason}"));
+            // As a substitute for the probe, read the firewall's rules, and warn if they drop forwarded packets by
+            // default.
             match cut_off::warn_of_default_drop(network) {
-                Ok(Some(warning)) => self.results.warnings.push((name.clone(), warning)),
-                Ok(None) => {}
-                Err(error) => self.results.not_probed.push(format!("the firewall rules for network {name}: {error}")),
+                Ok(warning) => warnings.extend(warning.map(|warning| (name.clone(), warning))),
+                Err(error) => not_probed.push(format!("the firewall rules for network {name}: {error}")),
             }
         }
         Ok(())
@@ -88,7 +78,7 @@ impl Prober<'_> {
     fn probe_family<'a>(
         &mut self,
         network: &NetworkConfig,
-        mut candidates: impl Iterator<Item = Client<'a>>,
+        mut candidates: impl Iterator<Item = RoutedAddress<'a>>,
         outside_addresses: &[IpAddr],
     ) -> Result<(), Error> {
         let mut clients = Vec::new();
@@ -97,11 +87,11 @@ impl Prober<'_> {
             for index in 0..CONTAINERS_PER_NETWORK {
                 // Finding a container's way out takes time, and the first probe usually passes.
                 clients.extend(candidates.next());
-                let Some((saved, way_out)) = clients.get(index) else { break };
+                let Some(way_out) = clients.get(index) else { break };
                 let connection = self.probe_container(network, way_out, outside_address)?;
                 if !connection.is_closed() {
                     if way_out.is_added_by_engine && network.metadata.origin == Origin::Podman {
-                        self.results.cut_off.extend(cut_off::explain_flushed_netavark(saved, &connection));
+                        self.results.cut_off.extend(cut_off::explain_flushed_netavark(way_out.saved, &connection));
                     }
                     self.results.outbound.push(connection);
                     return Ok(());
@@ -112,9 +102,9 @@ impl Prober<'_> {
 
         if let Some(ProbedConnection { to, cause: Some(cause), .. }) = &first_dropped
             && !cause.is_intended()
-            && let Some((_, way_out)) = clients.first()
+            && let Some(way_out) = clients.first()
         {
-            let is_foreign = clients.iter().all(|(saved, _)| has_foreign_link(self.attachments.locator(), saved));
+            let is_foreign = clients.iter().all(|client| has_foreign_link(self.attachments.locator(), client.saved));
             let cut_off = cut_off::explain(&Loss { network, way_out, to: *to, cause, is_foreign })?;
             // `find_outside_addresses` returns the `INTERNET` addresses only if the host has a default route.
             let expects_internet = way_out.has_default_route && INTERNET.contains(&to.ip());
@@ -132,23 +122,20 @@ impl Prober<'_> {
     fn probe_container(
         &mut self,
         network: &NetworkConfig,
-        way_out: &WayOut<'_>,
+        way_out: &RoutedAddress<'_>,
         outside_address: IpAddr,
     ) -> Result<ProbedConnection, Error> {
-        let entrance = Entrance {
-            device: way_out.gateway_link,
-            port: (way_out.veth.master == way_out.gateway_link.index).then_some(way_out.veth),
-            sender: way_out.mac,
-        };
-        let source = way_out.address.addr();
+        let RoutedAddress { address, mac, veth, gateway_link, .. } = *way_out;
+        let port = (veth.master == gateway_link.index).then_some(veth);
+        let entrance = Entrance { device: gateway_link, port, sender: mac };
+        let source = address.addr();
         let server = SocketAddr::new(outside_address, HTTPS_PORT);
         let is_masqueraded = source.is_ipv4() && (way_out.is_added_by_engine || masquerades_ipv4(network));
         let nat = if is_masqueraded { Masquerading::Expected } else { Masquerading::Optional };
-        let cause = self
-            .sender()?
-            .probe_outbound(entrance, source, server, nat)
-            .unwrap_or_else(|error| Some(inconclusive(error)));
-        Ok(ProbedConnection::new(Some(&network.name), source, server, Protocol::Tcp, cause)
-            .with_remedy(Some(way_out.address.trunc())))
+
+        let probed = self.sender.start()?.probe_outbound(entrance, source, server, nat);
+        let cause = probed.unwrap_or_else(|error| Some(inconclusive(error)));
+        let connection = ProbedConnection::new(Some(&network.name), source, server, Protocol::Tcp, cause);
+        Ok(connection.with_remedy(Some(address.trunc())))
     }
 }

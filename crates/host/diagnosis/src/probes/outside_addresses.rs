@@ -33,8 +33,8 @@ pub(super) fn find_outside_addresses(host: &Namespace, family: Family) -> Vec<Ip
     };
     let mut outside_addresses = Vec::from_iter(INTERNET.into_iter().filter(is_usable));
     if outside_addresses.is_empty() {
-        outside_addresses
-            .extend(host_addresses.iter().filter_map(|address| find_lan_address(host, *address)).find(is_usable));
+        let mut lan_addresses = host_addresses.iter().filter_map(|address| find_lan_address(host, *address));
+        outside_addresses.extend(lan_addresses.find(is_usable));
     }
     outside_addresses
 }
@@ -48,6 +48,5 @@ pub(super) fn find_lan_address(host: &Namespace, host_address: IpAddr) -> Option
     if is_shared_group(link.group) || is_endpoint_group(link.group) || matches!(link.kind, LinkKind::Bridge { .. }) {
         return None;
     }
-    let (_, subnet) = host.addresses.iter().find(|(_, address)| address.addr() == host_address)?;
-    subnet.hosts().next_back().filter(|last| host.link_with(*last).is_none())
+    host.find_address(host_address)?.hosts().next_back().filter(|last| host.link_with(*last).is_none())
 }

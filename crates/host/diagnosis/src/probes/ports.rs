@@ -1,7 +1,7 @@
 //! The part of `cnm status` that tests whether another machine could reach the published ports.
 
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
@@ -11,22 +11,19 @@ use cni_runtime::port_mapping::PortMapping;
 use linux::Linux;
 use model::{Family, Kernel, Netns, ingress_addresses};
 use netfilter::{HostFirewall, Redirection};
+use networks::default_drop::forwarded_ports;
 use packet_trace::{Cause, CauseKind, Observation, Protocol};
 
 use super::outside_addresses::find_lan_address;
-use super::{ProbedConnection, ProbedPorts, Prober, inconclusive};
-use crate::probes::routed::{examine_output, examine_unknown_target};
-use networks::default_drop::forwarded_ports;
+use super::routed::{examine_output, examine_unknown_target};
+use super::{Coverage, ProbedConnection, Prober, inconclusive};
 
 /// The maximum number of ports to probe. It is small, because each probe uses up part of a firewall's rate limit, like
 /// a real connection.
 const MAX_PORTS: usize = 20;
 
 impl Prober<'_> {
-    pub(super) fn probe_ports(&mut self, networks: &[NetworkConfig], selection: ProbedPorts) -> Result<(), Error> {
-        if selection == ProbedPorts::None {
-            return Ok(());
-        }
+    pub(super) fn probe_ports(&mut self, networks: &[NetworkConfig], coverage: Coverage) -> Result<(), Error> {
         let mut network_by_address = HashMap::new();
         for NetworkConfig { name, .. } in networks {
             let addresses = self.attachments.of(name).flat_map(SavedResult::ips);
@@ -35,7 +32,7 @@ impl Prober<'_> {
         let network_of = |port: &Redirection| network_by_address.get(&port.target.ip()).copied();
 
         let mut ports = forwarded_ports(&mut HostFirewall::new(linux::is_own_address))?;
-        ports.retain(|port| selection == ProbedPorts::All || network_of(port).is_some());
+        ports.retain(|port| coverage == Coverage::WholeHost || network_of(port).is_some());
         ports.sort_by_key(|port| (port.port, port.protocol, port.target));
         // Only the first `MAX_PORTS` ports are probed, and they should cover as many networks and containers as
         // possible. So sort the ports into three groups: one port per network, then one port per remaining container,
@@ -49,9 +46,8 @@ impl Prober<'_> {
         for port in ports.iter().take(MAX_PORTS) {
             let Some(connection) = self.probe_port(port, network_of(port))? else { continue };
             if let Some(cause) = connection.cause.as_ref().filter(|cause| is_rate_limit(cause)) {
-                self.results
-                    .not_probed
-                    .push(format!("the remaining published ports, because a probe hit a rate limit of {}", cause.text));
+                let text = format!("the remaining published ports, because a probe hit a rate limit of {}", cause.text);
+                self.results.not_probed.push(text);
                 break;
             }
             self.results.ports.push(connection);
@@ -96,7 +92,7 @@ impl Prober<'_> {
         // The port is reachable if the probe from any of the addresses passes. Otherwise report the first failure.
         let mut first_failure = None;
         for outside_address in outside_addresses {
-            let observation = self.sender()?.probe_inbound(protocol, outside_address, published);
+            let observation = self.sender.start()?.probe_inbound(protocol, outside_address, published);
             let reached = observation.as_ref().ok().and_then(|observation| self.find_other_network(port, observation));
             let cause = match observation {
                 Ok(observation) => self.find_cause(port, observation),
@@ -118,12 +114,14 @@ impl Prober<'_> {
         if destination.ip() == port.target.ip() {
             return None;
         }
-        let with_address =
-            |address| self.attachments.all().iter().filter(move |saved| saved.ips().any(|ip| ip == address));
         let is_same_container = |reached: &&SavedResult| {
-            with_address(port.target.ip()).any(|saved| saved.id.container == reached.id.container)
+            self.attachments_with(port.target.ip()).any(|saved| saved.id.container == reached.id.container)
         };
-        with_address(destination.ip()).find(is_same_container).map(|reached| reached.id.network.as_str())
+        self.attachments_with(destination.ip()).find(is_same_container).map(|reached| reached.id.network.as_str())
+    }
+
+    fn attachments_with(&self, address: IpAddr) -> impl Iterator<Item = &SavedResult> {
+        self.attachments.all().iter().filter(move |saved| saved.ips().any(|ip| ip == address))
     }
 
     /// Returns a cause if a port is published at an address that the host lacks.
@@ -153,13 +151,11 @@ impl Prober<'_> {
         // `ingress` load-balances a published port over several containers.
         let is_wanted =
             |mapping: &PortMapping| (mapping.host_port, mapping.container_port) == (port.port, destination.port());
-        let mut servers =
-            Vec::from_iter(self.attachments.all().iter().filter(|server| server.ips().any(|ip| ip == address)));
+        let mut servers = Vec::from_iter(self.attachments_with(address));
         // The container may also be in a network of another driver, whose rule has come first.
+        let locator = self.attachments.locator();
         let has_address = |server: &SavedResult| {
-            let addresses = Linux::read_netns(&self.attachments.locator().path(server), |kernel| {
-                kernel.all_addresses(Netns::Sandbox)
-            });
+            let addresses = Linux::read_netns(&locator.path(server), |kernel| kernel.all_addresses(Netns::Sandbox));
             addresses.is_ok_and(|addresses| addresses.into_iter().flatten().any(|(_, own)| own.addr() == address))
         };
         let mut publishers = self.attachments.all().iter().filter(|saved| saved.port_mappings().iter().any(is_wanted));
@@ -168,17 +164,15 @@ impl Prober<'_> {
         }
         servers.retain(|server| destination == port.target || server.port_mappings().iter().any(is_wanted));
         // A container that has ended without DEL may have had the same address as a running one.
-        if let Some(cause) =
-            servers.iter().map(|server| examine_output(self.host, server, output)).min_by_key(Option::is_some)
-        {
+        let causes = servers.iter().map(|server| examine_output(self.host, server, output));
+        if let Some(cause) = causes.min_by_key(Option::is_some) {
             return cause;
         }
         if let Some(cause) = self.explain_missing_address(port) {
             return Some(cause);
         }
 
-        let mut publishers = self.attachments.all().iter().filter(|saved| saved.ips().any(|ip| ip == port.target.ip()));
-        let is_foreign = publishers.any(|saved| has_foreign_link(self.attachments.locator(), saved));
+        let is_foreign = self.attachments_with(port.target.ip()).any(|saved| has_foreign_link(locator, saved));
         let remedy = if is_foreign { "restart it" } else { "run `cnm repair`" };
         let text = nat_rule_text.unwrap_or(format!("no rule redirects the port to the container; {remedy}"));
         Some(Cause::new(CauseKind::Firewall, text))

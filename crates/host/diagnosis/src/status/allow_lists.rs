@@ -7,7 +7,6 @@ use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::endpoint::{Locator, NetnsState};
-use cni_runtime::runtime::Runtime;
 use cni_runtime::views::GatewayMode;
 use linux::Linux;
 use model::keys::firewall::ALLOW_TO;
@@ -15,45 +14,42 @@ use model::{ALL_LINKS, ALLOW_LIST_KEYS, AllowList, AllowLists, Family, Kernel, N
 use networks::cni_status::safety_keys::{check_label, check_names};
 use networks::connect::bypass::{Bypass, effective_lists, leads_around};
 use networks::container_plan::check_internal_network;
-use networks::store::attachments::Attachments;
 
-use super::findings::{Findings, network_problem};
+use super::Scope;
+use super::findings::Findings;
 
 /// Reports each container of `network` that lacks the lists, or has another way in or out.
-pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig, attachments: &Attachments) {
+pub(super) fn examine(findings: &mut Findings, scope: Scope<'_>, network: &NetworkConfig) {
     for key in ALLOW_LIST_KEYS {
         match check_label(network, key) {
             // The user may have changed the list in the network's file.
             Some(error) if network.metadata.options.contains_key(key) => findings.add_warning(&network.name, error),
-            Some(error) => findings.add(network_problem(&network.name, error)),
+            Some(error) => findings.add_error(&network.name, error),
             None => {}
         }
     }
-    let Some(lists) = runtime.allow_lists(network).ok().filter(AllowLists::restricts) else { return };
+    let Some(lists) = scope.runtime.allow_lists(network).ok().filter(AllowLists::restricts) else { return };
     if let Err(error) = check_names(network, &lists) {
-        findings.add(network_problem(&network.name, error));
+        findings.add_error(&network.name, error);
     }
     if let Err(error) = check_internal_network(network, &lists) {
         findings.add_warning(&network.name, error);
     }
     let mut bypasses = Vec::new();
     let mut has_confined_container = false;
-    for saved in attachments.of(&network.name) {
+    for saved in scope.attachments.of(&network.name) {
         let name = container::name_or_sandbox(saved);
-        match lacks_rules(saved) {
-            Ok(true) if !findings.has_problem_in(&network.name) => {
-                let error = Error::config(format!("the allow-lists are not in force for {name}"));
-                findings.add(network_problem(&network.name, error.with_details("restart the network's containers")));
-            }
-            Ok(_) => {}
-            Err(error) => findings.not_examined.push(format!("the allow-lists of {name}: {error}")),
+        let is_unrestricted = findings.ok_or_record(&format!("the allow-lists of {name}"), lacks_rules(saved));
+        if is_unrestricted == Some(true) && !findings.has_problem_in(&network.name) {
+            let error = Error::config(format!("the allow-lists are not in force for {name}"));
+            findings.add_error(&network.name, error.with_details("restart the network's containers"));
         }
         // An internal network's lists only keep its containers from the host, and are not meant to limit their other
         // networks.
         if network.driver_conf().is_internal() {
             continue;
         }
-        match find_bypass(runtime, &lists, saved, attachments) {
+        match find_bypass(scope, &lists, saved) {
             Ok(None) => has_confined_container = true,
             Ok(Some(bypass)) => bypasses.push((name, bypass)),
             Err(error) => findings.not_examined.push(format!("the other interfaces of {name}: {error}")),
@@ -77,18 +73,14 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &Netw
 pub type ListsInForce = BTreeMap<&'static str, Option<Vec<String>>>;
 
 /// Returns the lists that the kernel has for a network's containers, or that its first container would get.
-pub(super) fn in_force(
-    runtime: &Runtime,
-    network: &NetworkConfig,
-    attachments: &Attachments,
-) -> Result<ListsInForce, Error> {
-    let running = attachments.of(&network.name).find(|saved| !attachments.is_deleted(saved));
-    let lists =
-        match (running, netfilter::applied_allow_lists(&network.name, network.primary_bridge_name().as_deref())?) {
-            (None, _) => runtime.allow_lists(network)?,
-            (Some(saved), Some(applied)) if !lacks_rules(saved)? => applied,
-            (Some(_), _) => AllowLists::default(),
-        };
+pub(super) fn in_force(scope: Scope<'_>, network: &NetworkConfig) -> Result<ListsInForce, Error> {
+    let running = scope.attachments.of(&network.name).find(|saved| !scope.attachments.is_deleted(saved));
+    let applied = netfilter::applied_allow_lists(&network.name, network.primary_bridge_name().as_deref())?;
+    let lists = match (running, applied) {
+        (None, _) => scope.runtime.allow_lists(network)?,
+        (Some(saved), Some(applied)) if !lacks_rules(saved)? => applied,
+        (Some(_), _) => AllowLists::default(),
+    };
     Ok(lists.by_key().into_iter().map(|(key, list)| (key, list.map(AllowList::to_strings))).collect())
 }
 
@@ -104,31 +96,24 @@ fn lacks_rules(saved: &SavedResult) -> Result<bool, Error> {
 }
 
 /// Returns a container's way around one of `lists`.
-fn find_bypass(
-    runtime: &Runtime,
-    lists: &AllowLists,
-    saved: &SavedResult,
-    attachments: &Attachments,
-) -> Result<Option<Bypass>, Error> {
-    let locator = attachments.locator();
+fn find_bypass(scope: Scope<'_>, lists: &AllowLists, saved: &SavedResult) -> Result<Option<Bypass>, Error> {
+    let locator = scope.attachments.locator();
     let netns = locator.path(saved);
     let links = Linux::read_netns(&netns, |kernel| kernel.links(Netns::Sandbox, ALL_LINKS))?;
     for link in links.iter().flatten().filter(|link| link.name != saved.id.ifname && link.name != "lo") {
         let is_of_link = |other: &&SavedResult| {
             other.id.ifname == link.name && system::file::is_same_file(netns.as_ref(), locator.path(other).as_ref())
         };
-        let (way, other_lists, is_internal) = match attachments.all().iter().find(is_of_link) {
+        let (way, other_lists, is_internal) = match scope.attachments.all().iter().find(is_of_link) {
             Some(other) => {
-                let (network, mut other_lists) = effective_lists(runtime, other)?;
+                let (network, mut other_lists) = effective_lists(scope.runtime, other)?;
                 // `allowFrom` also covers these ports in the other network, whose NAT mode admits no other connection.
                 let has_nat = network.ip_subnets().iter().all(|subnet| {
                     network.driver_conf().gateway_mode(Family::of(subnet.addr())) == Some(GatewayMode::Nat)
                 });
                 let ports = saved.port_mappings();
-                if has_nat
-                    && network.bridge_name().is_some()
-                    && other.port_mappings().iter().all(|port| ports.contains(port))
-                {
+                let has_same_ports = other.port_mappings().iter().all(|port| ports.contains(port));
+                if has_nat && network.bridge_name().is_some() && has_same_ports {
                     other_lists.from = Some(AllowList::default());
                 }
                 (format!("the network {}", network.name), other_lists, network.driver_conf().is_internal())

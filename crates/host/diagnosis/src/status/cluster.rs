@@ -2,28 +2,24 @@
 
 use agent_protocol::status::{Host, Status};
 use cni_runtime::configuration::NetworkConfig;
-use networks::store::attachments::Attachments;
 use packet_trace::Namespace;
 
 use super::findings::Findings;
-use super::health;
-use crate::cluster::{self, ClusterFindings, Coverage, list_overlays};
+use super::{Scope, health};
+use crate::cluster::{self, ClusterFindings, list_overlays};
 use crate::probes::sender::Sender;
-use crate::probes::{self, ProbedPorts, Probes};
+use crate::probes::{self, Coverage, Probes, cluster_ports};
 
-/// Adds the cluster's problems to `findings`, and returns the probes of the `networks`. Both need probes, which share
+/// Adds the cluster's problems to `findings`, and returns the probes of the networks. Both need probes, which share
 /// one temporary link. `status` is the agent's.
-pub(super) fn examine_and_probe(
-    findings: &mut Findings,
-    status: Option<&Status>,
-    networks: &[NetworkConfig],
-    attachments: &Attachments,
-    coverage: Coverage,
-) -> Probes {
+pub(super) fn examine_and_probe(findings: &mut Findings, status: Option<&Status>, scope: Scope<'_>) -> Probes {
+    let Scope { networks, attachments, only_network, .. } = scope;
+    let coverage = if only_network.is_some() { Coverage::OnlyNetworks } else { Coverage::WholeHost };
     let host = Namespace::host();
     let mut sender = Sender::new(&host);
+    let own_ports = cluster_ports::probe(&mut sender, status, &[], networks);
     let ClusterFindings { own_ports, of_agent, of_idle_paths, of_hosts } =
-        cluster::examine_with(&mut sender, status, &[], networks, coverage);
+        cluster::examine_with(own_ports, status, networks, coverage);
 
     own_ports.closed.iter().for_each(|port| findings.add(port.to_problem()));
     of_agent.into_iter().chain(of_idle_paths).chain(of_hosts).for_each(|problem| findings.add(problem));
@@ -37,8 +33,7 @@ pub(super) fn examine_and_probe(
 
     health::examine_services(findings, networks, status);
 
-    let ports = if coverage == Coverage::WholeHost { ProbedPorts::All } else { ProbedPorts::OfNetworks };
-    probes::run(sender, networks, attachments, ports)
+    probes::run(sender, networks, attachments, Some(coverage))
 }
 
 fn record_tested_paths(findings: &mut Findings, status: &Status, networks: &[NetworkConfig]) {

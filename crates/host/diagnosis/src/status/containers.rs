@@ -12,24 +12,23 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::describe;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::repair::RepairMode;
-use cni_runtime::runtime::Runtime;
+use itertools::Itertools;
 use linux::Linux;
 use model::Problem;
 use netfilter::{HostFirewall, admin_rules};
 use networks::cni_status::duplicate_addresses;
-use system::message::and_more;
-
-use super::findings::{Findings, network_problem};
-use super::ignored_keys;
-use super::routes::{self, HostRouting};
 use networks::connect::held_ports::{self, HeldPort};
 use networks::repair::{Outcome, Unsaved, repair_with_unsaved};
 use networks::store::attachments::Attachments;
+use system::message::and_more;
+
+use super::findings::Findings;
+use super::routes::{self, HostRouting};
+use super::{Scope, ignored_keys};
 
 /// The checked containers of some networks.
 pub(super) struct Containers<'a> {
-    runtime: &'a Runtime,
-    attachments: &'a Attachments,
+    scope: Scope<'a>,
     /// The running containers that are not reported yet, by the network's name.
     outcomes: HashMap<String, Vec<(SavedResult, Outcome)>>,
     /// The containers without a saved result whose firewall rules differ from their records.
@@ -38,13 +37,10 @@ pub(super) struct Containers<'a> {
 }
 
 impl<'a> Containers<'a> {
-    /// Checks the running containers of all `networks` in one dry run.
-    pub(super) fn check(
-        runtime: &'a Runtime,
-        attachments: &'a Attachments,
-        networks: &[NetworkConfig],
-        unsaved: Unsaved<'_>,
-    ) -> Self {
+    /// Checks the running containers of all networks in one dry run.
+    pub(super) fn check(scope: Scope<'a>) -> Self {
+        let Scope { runtime, attachments, networks, only_network } = scope;
+        let unsaved = only_network.map_or(Unsaved::All, Unsaved::OfNetwork);
         let is_running = |saved: &&SavedResult| attachments.locator().netns_state(saved) == NetnsState::Exists;
         let connected = networks.iter().flat_map(|network| connected_to(attachments, &network.name));
         let running = Vec::from_iter(connected.filter(is_running).cloned());
@@ -58,7 +54,7 @@ impl<'a> Containers<'a> {
                 outcomes.entry(saved.id.network.clone()).or_default().push((saved, outcome));
             }
         }
-        Self { runtime, attachments, outcomes, unsaved, routing: HostRouting::open() }
+        Self { scope, outcomes, unsaved, routing: HostRouting::open() }
     }
 
     /// Adds the findings about the containers without a saved result. Their networks may have no file.
@@ -74,10 +70,10 @@ impl<'a> Containers<'a> {
 
     /// Adds the findings about the containers of one network. Returns the number of containers that were not checked.
     pub(super) fn report(&mut self, findings: &mut Findings, network: &str) -> usize {
-        let locator = self.attachments.locator();
+        let attachments = self.scope.attachments;
         let mut unchecked_by_reason: BTreeMap<String, usize> = BTreeMap::new();
-        for saved in connected_to(self.attachments, network) {
-            if locator.netns_state(saved) == NetnsState::Unknown {
+        for saved in connected_to(attachments, network) {
+            if attachments.locator().netns_state(saved) == NetnsState::Unknown {
                 *unchecked_by_reason.entry("its network namespace is unknown".into()).or_default() += 1;
             }
         }
@@ -92,21 +88,16 @@ impl<'a> Containers<'a> {
                 // In a dry run, `Repaired` holds the differences that a repair would correct.
                 Outcome::Repaired(errors) | Outcome::Failed(errors) => {
                     broken.extend(errors.into_iter().next().map(|error| (saved, error)));
+                    continue;
                 }
+                Outcome::Disconnected => continue,
                 Outcome::ForeignDifferences(errors) => {
-                    doubted.extend(errors.into_iter().next().map(|error| (saved, error)));
-                    not_broken.push(saved);
+                    doubted.extend(errors.first().map(|error| (saved, error.clone())))
                 }
-                Outcome::NotChecked(reason) => {
-                    *unchecked_by_reason.entry(reason).or_default() += 1;
-                    not_broken.push(saved);
-                }
-                Outcome::Intact => {
-                    has_intact = true;
-                    not_broken.push(saved);
-                }
-                Outcome::Disconnected => {}
+                Outcome::NotChecked(reason) => *unchecked_by_reason.entry(reason).or_default() += 1,
+                Outcome::Intact => has_intact = true,
             }
+            not_broken.push(saved);
         }
 
         report_broken(findings, &broken);
@@ -125,7 +116,7 @@ impl<'a> Containers<'a> {
             let containers = if count == 1 { "container was" } else { "containers were" };
             findings.not_examined.push(format!("network {network}: {count} {containers} not checked: {reason}"));
         }
-        ignored_keys::examine_containers(findings, self.runtime, locator, &running);
+        ignored_keys::examine_containers(findings, self.scope, &running);
         routes::examine(findings, &mut self.routing, network, &not_broken);
         unchecked
     }
@@ -137,7 +128,7 @@ fn report_broken(findings: &mut Findings, broken: &[(&SavedResult, Error)]) {
     let network = &saved.id.network;
     let msg = format!("{}{} may be cut off or exposed: {}", describe(saved), and_more(broken.len() - 1), error.msg);
     let advice = format!("restore the network setup with `cnm repair {network}`; `--dry-run` lists all differences");
-    findings.add(network_problem(network, Error::config(msg).with_details(advice)));
+    findings.add_error(network, Error::config(msg).with_details(advice));
 }
 
 /// Returns the attachments of a network whose ADD has finished.
@@ -145,40 +136,32 @@ fn connected_to<'a>(attachments: &'a Attachments, network: &str) -> impl Iterato
     attachments.of(network).filter(|saved| saved.result.is_some())
 }
 
-/// Reports the host ports that two containers publish. `only_network` limits the report to one network.
-pub(super) fn examine_port_conflicts(
-    findings: &mut Findings,
-    runtime: &Runtime,
-    attachments: &Attachments,
-    only_network: Option<&str>,
-) {
+/// Reports the host ports that two containers publish.
+pub(super) fn examine_port_conflicts(findings: &mut Findings, scope: Scope<'_>) {
     const SUBJECT: &str = "ports that two containers publish";
-    let held = match held_ports::list(runtime, attachments, NetnsState::Exists) {
+    let held = match held_ports::list(scope.runtime, scope.attachments, NetnsState::Exists) {
         Ok(held) if held.is_empty() => return,
         Ok(held) => held,
         Err(error) => return findings.record_check(SUBJECT, Err(error)),
     };
-    let examined = examine_ports_of_exited_containers(findings, runtime, attachments, &held, only_network);
+    let examined = examine_ports_of_exited_containers(findings, scope, &held);
     findings.record_check(SUBJECT, examined);
 
     // Only ports with the same number, protocol and IP family can conflict, so group the ports by these.
-    let mut by_port: BTreeMap<_, Vec<&HeldPort<'_>>> = BTreeMap::new();
-    for held_port in &held {
-        let key = (held_port.port.port, held_port.port.protocol, held_port.port.target.ip().is_ipv6());
-        by_port.entry(key).or_default().push(held_port);
-    }
+    let by_port =
+        held.iter().into_group_map_by(|HeldPort { port, .. }| (port.port, port.protocol, port.target.is_ipv6()));
     let mut reported = BTreeSet::new();
-    for ((port, protocol, _), mut publishers) in by_port {
+    for ((port, protocol, _), mut publishers) in BTreeMap::from_iter(by_port) {
         publishers.sort_by_key(|held_port| &held_port.publisher.id.container);
         let pairs = publishers.iter().enumerate().flat_map(|(index, one)| iter::repeat(one).zip(&publishers[index..]));
         for (one, other) in pairs.filter(|(one, other)| one.collides_at(other.port.host)) {
             let ids = [&other.publisher.id, &one.publisher.id];
-            let Some(id) = ids.iter().find(|id| only_network.is_none_or(|name| id.network == name)) else { continue };
+            let Some(id) = ids.iter().find(|id| scope.includes(&id.network)) else { continue };
             if ids[0].container != ids[1].container && reported.insert(ids.map(|id| &id.container)) {
                 let names = format!("{} and {}", describe(one.publisher), describe(other.publisher));
                 let msg = format!("{names} both publish port {port}/{protocol}, and only one gets its connections");
                 let advice = "stop one of the two containers, or publish another host port";
-                findings.add(network_problem(&id.network, Error::config(msg).with_details(advice)));
+                findings.add_error(&id.network, Error::config(msg).with_details(advice));
             }
         }
     }
@@ -186,28 +169,24 @@ pub(super) fn examine_port_conflicts(
 
 /// Reports the addresses of a network's containers that another machine has, too.
 pub(super) fn examine_addresses(findings: &mut Findings, network: &NetworkConfig, attachments: &Attachments) {
-    match duplicate_addresses::find(network, attachments) {
-        Ok(errors) => errors.into_iter().for_each(|error| findings.add(network_problem(&network.name, error))),
-        Err(error) => findings.record_check("addresses that another machine has", Err(error)),
-    }
+    let errors =
+        findings.ok_or_record("addresses that another machine has", duplicate_addresses::find(network, attachments));
+    errors.into_iter().flatten().for_each(|error| findings.add_error(&network.name, error));
 }
 
 /// Reports that the published ports are closed for lack of the administrator's rules.
 pub(super) fn examine_admin_rules(findings: &mut Findings) {
-    match admin_rules::find_problem() {
-        Ok(None) => {}
-        Ok(Some(problem)) => findings.add(problem),
-        Err(error) => findings.record_check("your rules in admin and CNI-ADMIN", Err(error.into())),
+    let problem = admin_rules::find_problem();
+    if let Some(Some(problem)) = findings.ok_or_record("your rules in admin and CNI-ADMIN", problem) {
+        findings.add(problem);
     }
 }
 
 /// Warns of a host port that iptables and nftables lead to different places. [`examine_port_conflicts`] has the ports
 /// for which both containers are known.
 pub(super) fn examine_ports_in_both_backends(findings: &mut Findings, saved_results: &[SavedResult]) {
-    let mut pairs = match HostFirewall::new(linux::is_own_address).redirections_in_both_backends() {
-        Ok(pairs) => pairs,
-        Err(error) => return findings.record_check("ports that iptables and nftables publish", Err(error.into())),
-    };
+    let pairs = HostFirewall::new(linux::is_own_address).redirections_in_both_backends();
+    let Some(mut pairs) = findings.ok_or_record("ports that iptables and nftables publish", pairs) else { return };
     let known = BTreeSet::from_iter(saved_results.iter().flat_map(SavedResult::ips));
     pairs.retain(|[first, second]| {
         let one = first.target.ip();
@@ -228,15 +207,13 @@ pub(super) fn examine_ports_in_both_backends(findings: &mut Findings, saved_resu
 /// the published ports of the running containers.
 fn examine_ports_of_exited_containers(
     findings: &mut Findings,
-    runtime: &Runtime,
-    attachments: &Attachments,
+    scope: Scope<'_>,
     held: &[HeldPort<'_>],
-    only_network: Option<&str>,
 ) -> Result<(), Error> {
     let running_targets = BTreeSet::from_iter(held.iter().map(|held_port| held_port.port.target.ip()));
     let by_number = held_ports::group_by_number(held);
     let mut reported = BTreeSet::new();
-    for exited in held_ports::list(runtime, attachments, NetnsState::Deleted)? {
+    for exited in held_ports::list(scope.runtime, scope.attachments, NetnsState::Deleted)? {
         let port = exited.port.port;
         let protocol = exited.port.protocol;
         // Skip the port if a running container has reused the exited container's address. The rules that forward the
@@ -250,22 +227,19 @@ fn examine_ports_of_exited_containers(
         let is_waiting = |held_port: &&HeldPort<'_>| {
             held_port.port.protocol == protocol
                 && held_port.collides_at(exited.port.host)
-                && only_network.is_none_or(|name| held_port.publisher.id.network == name)
-                && runtime.cache.saved_at(exited.publisher) < runtime.cache.saved_at(held_port.publisher)
+                && scope.includes(&held_port.publisher.id.network)
+                && scope.runtime.cache.saved_at(exited.publisher) < scope.runtime.cache.saved_at(held_port.publisher)
         };
         if let Some(HeldPort { publisher, .. }) = by_number.get(&port).into_iter().flatten().copied().find(is_waiting)
             && reported.insert(&publisher.id.container)
         {
-            let advice = format!(
-                "to release the port that the exited container still holds, run: cnm prune {}",
-                exited.publisher.id.network
-            );
+            let network = &exited.publisher.id.network;
+            let advice = format!("to release the port that the exited container still holds, run: cnm prune {network}");
             let waiting = describe(publisher);
             let exited = describe(exited.publisher);
-            let error = Error::config(format!(
-                "{waiting} waits for port {port}/{protocol}, which is held by the exited container {exited}"
-            ));
-            findings.add(network_problem(&publisher.id.network, error.with_details(advice)));
+            let msg =
+                format!("{waiting} waits for port {port}/{protocol}, which is held by the exited container {exited}");
+            findings.add_error(&publisher.id.network, Error::config(msg).with_details(advice));
         }
     }
     Ok(())
@@ -274,27 +248,16 @@ fn examine_ports_of_exited_containers(
 /// Counts the containers that `cnm status` cannot check because they have no saved ADD result, and adds the count of
 /// each network to `findings.not_examined`.
 ///
-/// These containers are found by the links that cnm's plugins have created for them. `only_network` limits the search
-/// to one network.
-pub(super) fn record_unsaved_as_not_examined(
-    findings: &mut Findings,
-    saved_results: &[SavedResult],
-    only_network: Option<&str>,
-) {
+/// These containers are found by the links that cnm's plugins have created for them.
+pub(super) fn record_unsaved_as_not_examined(findings: &mut Findings, scope: Scope<'_>) {
     let host = Linux::open(None).map_err(Error::from);
-    let mut connected = match host.and_then(|mut host| lifecycle::connected_endpoints(&mut host, only_network)) {
-        Ok(connected) => connected,
-        Err(error) => return findings.record_check("containers without a saved result", Err(error)),
-    };
+    let connected = host.and_then(|mut host| lifecycle::connected_endpoints(&mut host, scope.only_network));
+    let Some(mut connected) = findings.ok_or_record("containers without a saved result", connected) else { return };
     let saved_interfaces =
-        BTreeSet::from_iter(saved_results.iter().map(|saved| (&saved.id.container, &saved.id.ifname)));
+        BTreeSet::from_iter(scope.attachments.all().iter().map(|saved| (&saved.id.container, &saved.id.ifname)));
     connected.retain(|attachment| !saved_interfaces.contains(&(&attachment.container, &attachment.ifname)));
 
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for attachment in &connected {
-        *counts.entry(&attachment.network).or_default() += 1;
-    }
-    for (network, count) in counts {
+    for (network, count) in BTreeMap::from_iter(connected.iter().counts_by(|attachment| &attachment.network)) {
         let containers = if count == 1 { "container has" } else { "containers have" };
         findings.not_examined.push(format!(
             "network {network}: {count} {containers} no saved network setup (CNI result) in /var/lib/cni/results"

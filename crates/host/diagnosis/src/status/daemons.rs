@@ -5,14 +5,14 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::is_rootless_podman;
 use model::{Problem, Severity};
+use networks::cluster::agent;
+use networks::daemon_socket::{Listener, OnDemandDaemon, on_demand_daemons};
 use serde::Serialize;
 use system::daemon::has_systemd;
 use system::programs::systemctl;
 use system::running;
 
 use super::findings::Findings;
-use networks::cluster::agent;
-use networks::daemon_socket::{Listener, OnDemandDaemon, on_demand_daemons};
 
 /// The state of one of cnm's daemons on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -40,9 +40,10 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
         daemons.push(Daemon { name, state });
     }
 
+    let name = "cnm-repair.service";
     // The daemons above are the user's own. The units below are root's.
     if is_rootless_podman() {
-        daemons.push(Daemon { name: "cnm-repair.service", state: "unknown" });
+        daemons.push(Daemon { name, state: "unknown" });
         return daemons;
     }
 
@@ -54,39 +55,33 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
                 && process.shares_namespace("net")
         })
     });
-    let name = "cnm-repair.service";
-    let state =
-        if matches!(is_watching, Ok(true)) { "running" } else { examine_inactive_unit(findings, name, Need::Optional) };
+    let state = if matches!(is_watching, Ok(true)) {
+        "running"
+    } else {
+        examine_inactive_unit(findings, name, Severity::Warning)
+    };
     daemons.push(Daemon { name, state });
     if has_systemd() && networks.iter().any(|network| network.metadata.origin == Origin::Docker) {
         let name = "cnm-overlay.socket";
         let is_active = systemctl(&["is-active", name]).is_ok();
-        let state = if is_active { "running" } else { examine_inactive_unit(findings, name, Need::Required) };
+        let state = if is_active { "running" } else { examine_inactive_unit(findings, name, Severity::Error) };
         daemons.push(Daemon { name, state });
     }
     findings.record_check("daemons", is_watching.map(drop).map_err(|error| Error::io("list", "/proc", error)));
     daemons
 }
 
-/// How important one of cnm's systemd units is: `Required` if containers depend on the unit.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Need {
-    Required,
-    Optional,
-}
-
 /// Returns the state of a systemd unit that is not running: `failed` or `stopped`. Adds a problem to `findings` if the
-/// unit has failed, or if containers need it.
-fn examine_inactive_unit(findings: &mut Findings, name: &str, need: Need) -> &'static str {
+/// unit has failed, or if containers need it. `severity` is `Error` for a unit that containers need.
+fn examine_inactive_unit(findings: &mut Findings, name: &str, severity: Severity) -> &'static str {
     let advice = format!("see `journalctl -u {name}`, and start it with: systemctl enable --now {name}");
     let Some(reason) = agent::failure_in_journal(name) else {
-        if need == Need::Required {
+        if severity == Severity::Error {
             findings.add(Problem::error(format!("{name} is stopped"), advice));
         }
         return "stopped";
     };
 
-    let severity = if need == Need::Required { Severity::Error } else { Severity::Warning };
     findings.add(Problem::new(severity, format!("{name} has failed: {reason}"), advice));
     "failed"
 }

@@ -71,6 +71,10 @@ impl Findings {
         }
     }
 
+    pub(super) fn add_error(&mut self, network: &str, error: Error) {
+        self.add(network_problem(network, error));
+    }
+
     pub(super) fn add_warning(&mut self, network: &str, error: Error) {
         self.add(Problem { severity: Severity::Warning, ..network_problem(network, error) });
     }
@@ -78,11 +82,14 @@ impl Findings {
     /// Records whether the check `subject` could run: in `examined` if `result` is `Ok`, and otherwise in
     /// `not_examined`.
     pub(super) fn record_check(&mut self, subject: &'static str, result: Result<(), Error>) {
-        match result {
-            Ok(()) if self.examined.contains(&subject) => {}
-            Ok(()) => self.examined.push(subject),
-            Err(error) => self.not_examined.push(format!("{subject}: {error}")),
+        if self.ok_or_record(subject, result).is_some() && !self.examined.contains(&subject) {
+            self.examined.push(subject);
         }
+    }
+
+    /// Returns the value of `result`, or records in `not_examined` why `subject` could not be examined.
+    pub(super) fn ok_or_record<T>(&mut self, subject: &str, result: Result<T, impl Into<Error>>) -> Option<T> {
+        result.map_err(|error| self.not_examined.push(format!("{subject}: {}", error.into()))).ok()
     }
 
     /// Adds the warnings and problems that the probes have found.
@@ -91,7 +98,7 @@ impl Findings {
     pub(super) fn add_probes(&mut self, probes: &Probes) {
         for cut_off in &probes.cut_off {
             if !self.has_problem_in(&cut_off.network) {
-                self.add(network_problem(&cut_off.network, cut_off.error.clone()));
+                self.add_error(&cut_off.network, cut_off.error.clone());
             }
         }
         for (network, warning) in &probes.warnings {

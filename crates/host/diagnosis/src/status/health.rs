@@ -43,10 +43,8 @@ pub(super) fn examine_services(findings: &mut Findings, networks: &[NetworkConfi
             if !replicas.is_empty() {
                 msg = format!("{msg}: {}", short_list(&replicas, MAX_NAMED_CONTAINERS));
             }
-            findings.add_warning(
-                network,
-                Error::config(msg).with_details("look at its containers, or start another replica"),
-            );
+            let advice = "look at its containers, or start another replica";
+            findings.add_warning(network, Error::config(msg).with_details(advice));
         }
     }
 }
@@ -72,13 +70,11 @@ fn examine_unfollowed(findings: &mut Findings) -> Result<(), Error> {
         names.extend(unready.filter_map(|container| container.names.into_iter().next()));
     }
     if !names.is_empty() {
-        findings.add(Problem::warning(
-            format!(
-                "no health checks are read while cnm-repair.service is stopped, so these containers stay not ready: {}",
-                short_list(&names, MAX_NAMED_CONTAINERS)
-            ),
-            "start it with: systemctl start cnm-repair",
-        ));
+        let names = short_list(&names, MAX_NAMED_CONTAINERS);
+        let msg = format!(
+            "no health checks are read while cnm-repair.service is stopped, so these containers stay not ready: {names}"
+        );
+        findings.add(Problem::warning(msg, "start it with: systemctl start cnm-repair"));
     }
     Ok(())
 }

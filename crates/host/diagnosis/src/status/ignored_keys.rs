@@ -7,7 +7,6 @@ use cni_protocol::json::Node;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::describe;
-use cni_runtime::endpoint::Locator;
 use cni_runtime::metadata::Origin;
 use cni_runtime::own_keys;
 use cni_runtime::plugin_chain::network_of;
@@ -17,6 +16,7 @@ use installed_runtimes::ignored_keys::depends_on_runtimes_plugins;
 use model::{Problem, Severity};
 use system::message::and_more;
 
+use super::Scope;
 use super::findings::{Findings, network_problem};
 
 /// Warns of each installed runtime whose plugins would ignore keys that isolate one of the `networks`.
@@ -52,9 +52,8 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
 
     // No container starts with such a plugin if the network requires cnm's.
     let required = network.required_plugins();
-    for ignored in
-        runtime.find_ignored_keys(network).into_iter().filter(|ignored| !required.contains(&ignored.keys[0].plugin))
-    {
+    let ignored_keys = runtime.find_ignored_keys(network);
+    for ignored in ignored_keys.iter().filter(|ignored| !required.contains(&ignored.keys[0].plugin)) {
         let msg = format!(
             "{ignored}; if your runtime uses that binary, this affects the containers that it connects through {}",
             network.file.display()
@@ -72,15 +71,10 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
 ///
 /// This happens if a network's configuration has a cnm-specific key that restricts traffic, like
 /// `internal` or `icc`, but another project's plugin has connected the container and ignored the key.
-pub(super) fn examine_containers(
-    findings: &mut Findings,
-    runtime: &Runtime,
-    locator: &Locator,
-    running: &[SavedResult],
-) {
+pub(super) fn examine_containers(findings: &mut Findings, scope: Scope<'_>, running: &[SavedResult]) {
     let mut exposed = Vec::new();
-    for saved in running.iter().filter(|saved| has_foreign_link(locator, saved)) {
-        let Ok(network) = network_of(runtime, saved) else { continue };
+    for saved in running.iter().filter(|saved| has_foreign_link(scope.attachments.locator(), saved)) {
+        let Ok(network) = network_of(scope.runtime, saved) else { continue };
         let driver = network.main_plugin();
         let mut keys = own_keys::used_by_plugin(&driver.name, &Node::root(&driver.conf));
         keys.retain(|key| key.restricts_traffic);
@@ -100,5 +94,5 @@ pub(super) fn examine_containers(
     );
     let advice =
         "stop and start each container; if the problem persists, configure the runtime to use cnm's plugin directory";
-    findings.add(network_problem(&saved.id.network, Error::config(msg).with_details(advice)));
+    findings.add_error(&saved.id.network, Error::config(msg).with_details(advice));
 }

@@ -8,13 +8,12 @@ mod cluster;
 mod containers;
 mod daemons;
 mod dns;
-mod docker_policy;
+mod engines;
 mod findings;
 mod health;
 mod ignored_keys;
 mod plans;
 mod pod_network;
-mod podman_backend;
 mod routes;
 mod safety_settings;
 
@@ -30,7 +29,18 @@ use cni_runtime::plugin_choice::has_foreign_link;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use model::Problem;
-use networks::store;
+use networks::cluster::{agent, definitions};
+use networks::create::remote_overlays;
+use networks::default_drop::{ChainPorts, default_drop_chains};
+use networks::engines::multi_engine;
+use networks::properties::driver;
+use networks::repair::host;
+use networks::store::attachments::Attachments;
+use networks::store::conflist::is_for_pods;
+use networks::store::invalid_file::InvalidFile;
+use networks::store::podman::{find_ignored_allow_lists, is_rootless};
+use networks::store::snapshot::HostSnapshot;
+use networks::{cni_status, store};
 use serde::Serialize;
 use system::process::is_root;
 use system::progress;
@@ -39,21 +49,7 @@ pub use self::allow_lists::ListsInForce;
 use self::containers::Containers;
 pub use self::daemons::Daemon;
 pub use self::findings::Findings;
-use self::findings::network_problem;
-use crate::cluster::Coverage;
-use crate::probes::Probes;
-use networks::cluster::{agent, definitions};
-use networks::cni_status;
-use networks::create::remote_overlays;
-use networks::default_drop::{ChainPorts, default_drop_chains};
-use networks::engines::multi_engine;
-use networks::properties::driver;
-use networks::repair::{Unsaved, host};
-use networks::store::attachments::Attachments;
-use networks::store::conflist::is_for_pods;
-use networks::store::invalid_file::InvalidFile;
-use networks::store::podman::{find_ignored_allow_lists, is_rootless};
-use networks::store::snapshot::HostSnapshot;
+use crate::probes::{Coverage, Probes};
 
 /// What `cnm status` is never able to check. The report lists this text under "not examined".
 const NEVER_EXAMINED: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";
@@ -103,6 +99,23 @@ pub struct Report {
     pub stale_rules: Option<String>,
 }
 
+/// The networks that `cnm status` examines, and their containers.
+#[derive(Clone, Copy)]
+struct Scope<'a> {
+    runtime: &'a Runtime,
+    /// The attachments of the whole host.
+    attachments: &'a Attachments,
+    networks: &'a [NetworkConfig],
+    /// The network's name, if the user has asked about a single network.
+    only_network: Option<&'a str>,
+}
+
+impl Scope<'_> {
+    fn includes(self, network: &str) -> bool {
+        self.only_network.is_none_or(|name| name == network)
+    }
+}
+
 /// Checks the daemons, all networks, the firewall and the other hosts of the cluster. Needs root.
 pub fn examine_host(snapshot: &HostSnapshot<'_>) -> Result<Report, Error> {
     let runtime = snapshot.runtime;
@@ -124,28 +137,29 @@ pub fn examine_host(snapshot: &HostSnapshot<'_>) -> Result<Report, Error> {
         report.findings.add(describe_invalid_file(runtime, &file, &reason, &networks));
     }
 
-    let is_agent_down = report.add_cluster_and_probes(&networks, attachments);
+    let scope = Scope { runtime, attachments, networks: &networks, only_network: None };
+    let is_agent_down = report.add_cluster_and_probes(scope);
     let findings = &mut report.findings;
     if !is_agent_down {
         for network in remote_overlays::networks_hiding_overlays(&networks) {
-            findings.add(network_problem(&network.name, remote_overlays::hidden_overlay_error(network)));
+            findings.add_error(&network.name, remote_overlays::hidden_overlay_error(network));
         }
     }
     report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions_in(snapshot)?));
     pod_network::examine(findings, &networks);
-    docker_policy::examine(findings);
-    podman_backend::examine(findings);
+    engines::examine_docker_policy(findings);
+    engines::examine_podman_backend(findings);
     health::examine(findings);
     safety_settings::examine(findings, &networks, Coverage::WholeHost);
     ignored_keys::examine_runtimes(findings, runtime, &networks);
     for (network, warning) in find_ignored_allow_lists() {
         findings.add_warning(&network, warning);
     }
-    containers::examine_port_conflicts(findings, runtime, attachments, None);
+    containers::examine_port_conflicts(findings, scope);
     containers::examine_ports_in_both_backends(findings, attachments.all());
     containers::examine_admin_rules(findings);
 
-    let mut containers = Containers::check(runtime, attachments, &networks, Unsaved::All);
+    let mut containers = Containers::check(scope);
     for network in progress::count("network", &networks) {
         let name = &network.name;
         // Skip STATUS for an overlay while the agent is down: the plugin would only report the agent's failure again.
@@ -154,13 +168,13 @@ pub fn examine_host(snapshot: &HostSnapshot<'_>) -> Result<Report, Error> {
         let can_start = !lacks_agent && error.is_none();
         if let Some(error) = error {
             if is_used(runtime, network, attachments) {
-                findings.add(network_problem(name, error));
+                findings.add_error(name, error);
             } else {
                 findings.add_warning(name, advise_for_unused(network, error));
             }
         }
         let unchecked = containers.report(findings, name);
-        allow_lists::examine(findings, runtime, network, attachments);
+        allow_lists::examine(findings, scope, network);
         containers::examine_addresses(findings, network, attachments);
 
         report.networks.push(NetworkStatus {
@@ -169,20 +183,20 @@ pub fn examine_host(snapshot: &HostSnapshot<'_>) -> Result<Report, Error> {
             containers: attachments.of(name).count(),
             unchecked,
             ready: can_start,
-            allow_lists: allow_lists::in_force(runtime, network, attachments).ok(),
+            allow_lists: allow_lists::in_force(scope, network).ok(),
         });
     }
 
     containers.report_unsaved(findings);
-    plans::examine(findings, runtime, attachments, None);
-    dns::examine(findings, &networks, attachments);
+    plans::examine(findings, scope);
+    dns::examine(findings, scope);
 
     findings.add_probes(&report.probes);
     for network in &mut report.networks {
         network.ready &= !findings.has_problem_in(&network.name);
     }
 
-    containers::record_unsaved_as_not_examined(findings, attachments.all(), None);
+    containers::record_unsaved_as_not_examined(findings, scope);
     let host_result = report.add_host();
     // Scripts can find this text in the list `examined` of `cnm status --json`, so it must not change.
     report.findings.record_check("firewall chains that drop by default", host_result);
@@ -326,22 +340,22 @@ pub fn examine_network(snapshot: &HostSnapshot<'_>, argument: &str) -> Result<Ne
     safety_settings::examine(&mut findings, networks, Coverage::OnlyNetworks);
     ignored_keys::examine_runtimes(&mut findings, runtime, networks);
     let attachments = snapshot.attachments()?;
-    let mut containers = Containers::check(runtime, attachments, networks, Unsaved::OfNetwork(&network.name));
+    let scope = Scope { runtime, attachments, networks, only_network: Some(&network.name) };
+    let mut containers = Containers::check(scope);
     let unchecked = containers.report(&mut findings, &network.name);
     containers.report_unsaved(&mut findings);
-    allow_lists::examine(&mut findings, runtime, &network, attachments);
+    allow_lists::examine(&mut findings, scope, &network);
     containers::examine_addresses(&mut findings, &network, attachments);
-    dns::examine(&mut findings, networks, attachments);
-    plans::examine(&mut findings, runtime, attachments, Some(&network.name));
-    containers::examine_port_conflicts(&mut findings, runtime, attachments, Some(&network.name));
+    dns::examine(&mut findings, scope);
+    plans::examine(&mut findings, scope);
+    containers::examine_port_conflicts(&mut findings, scope);
     containers::examine_admin_rules(&mut findings);
-    containers::record_unsaved_as_not_examined(&mut findings, attachments.all(), Some(&network.name));
+    containers::record_unsaved_as_not_examined(&mut findings, scope);
     if network.name == pod_routes::NETWORK {
         pod_network::examine(&mut findings, networks);
     }
     let status = definitions::is_agent_overlay(&network).then(agent::examine_hosts).transpose()?;
-    let probes =
-        cluster::examine_and_probe(&mut findings, status.as_ref(), networks, attachments, Coverage::OnlyNetworks);
+    let probes = cluster::examine_and_probe(&mut findings, status.as_ref(), scope);
     // If a firewall's policy or catch-all rule drops the network's packets, fail with `Code::LimitedConnectivity`
     // instead of returning a report.
     if findings.problems.is_empty()
@@ -351,7 +365,7 @@ pub fn examine_network(snapshot: &HostSnapshot<'_>, argument: &str) -> Result<Ne
     }
     findings.add_probes(&probes);
     findings.not_examined.push(NEVER_EXAMINED.into());
-    let allow_lists = allow_lists::in_force(runtime, &network, attachments).ok();
+    let allow_lists = allow_lists::in_force(scope, &network).ok();
     Ok(NetworkReport { network, has_status, findings, unchecked, probes, allow_lists })
 }
 
@@ -367,8 +381,8 @@ impl Report {
         }
         if let Some(names) = host::find_uplinks_without_advertisements()? {
             let msg = format!("router advertisements on {names} are ignored, because cnm has enabled IPv6 forwarding");
-            self.findings
-                .add(Problem::error(msg, "run `cnm repair`; it sets accept_ra to 2, so that they are accepted"));
+            let advice = "run `cnm repair`; it sets accept_ra to 2, so that they are accepted";
+            self.findings.add(Problem::error(msg, advice));
         }
         self.default_drop_chains = default_drop_chains()?;
         self.default_drop_chains.retain(ChainPorts::has_ports);
@@ -378,18 +392,17 @@ impl Report {
 
     /// Adds the state of `overlay-agent` and of the other hosts, and the probes. Returns true if this host needs the
     /// agent, but the agent does not answer.
-    fn add_cluster_and_probes(&mut self, networks: &[NetworkConfig], attachments: &Attachments) -> bool {
+    fn add_cluster_and_probes(&mut self, scope: Scope<'_>) -> bool {
         if is_rootless_podman() {
             self.daemons.push(Daemon { name: agent::PROGRAM, state: "unknown" });
             return false;
         }
         let is_needed = !matches!(Path::new(CONFIG_FILE).try_exists(), Ok(false))
-            || networks.iter().any(definitions::is_agent_overlay)
+            || scope.networks.iter().any(definitions::is_agent_overlay)
             || agent::is_running();
         let status = is_needed.then(agent::examine_hosts);
         let response = status.as_ref().and_then(|status| status.as_ref().ok());
-        self.probes =
-            cluster::examine_and_probe(&mut self.findings, response, networks, attachments, Coverage::WholeHost);
+        self.probes = cluster::examine_and_probe(&mut self.findings, response, scope);
         let state = match status {
             None => "not needed",
             Some(Ok(status)) => {

@@ -8,14 +8,14 @@ use cni_runtime::container::name_or_sandbox;
 use cni_runtime::endpoint::{LinkState, Locator};
 use cni_runtime::runtime::Runtime;
 use networks::container_plan::{Comparison, Container, Ranking, group_by_container};
-use networks::store::attachments::Attachments;
 
+use super::Scope;
 use super::findings::Findings;
 
-pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, attachments: &Attachments, network: Option<&str>) {
+pub(super) fn examine(findings: &mut Findings, scope: Scope<'_>) {
     let locator = Locator::default();
-    for saved_results in BTreeMap::from_iter(group_by_container(attachments.all())).into_values() {
-        let Some(saved) = saved_results.iter().find(|saved| network.is_none_or(|name| saved.id.network == name)) else {
+    for saved_results in BTreeMap::from_iter(group_by_container(scope.attachments.all())).into_values() {
+        let Some(saved) = saved_results.iter().find(|saved| scope.includes(&saved.id.network)) else {
             continue;
         };
         if saved_results.len() == 1 {
@@ -26,7 +26,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, attachments: &
         if endpoint.link_state != LinkState::Marked || endpoint.netns != saved.netns {
             continue;
         }
-        match find_warnings(runtime, saved, &saved_results) {
+        match find_warnings(scope.runtime, saved, &saved_results) {
             Ok(warnings) => warnings.into_iter().for_each(|(network, warning)| findings.add_warning(&network, warning)),
             Err(error) => findings.not_examined.push(format!("the networks of {}: {error}", name_or_sandbox(saved))),
         }

@@ -14,7 +14,7 @@ use model::{Family, LinkKind, OwnerTag};
 use packet_trace::{Namespace, WrongSetting};
 use system::message::and_more;
 
-use super::findings::{Findings, network_problem};
+use super::findings::Findings;
 use crate::probes::routed::{RoutedAddress, routed_addresses};
 
 const SYSCTL_ADVICE: &str = "change the sysctl, both now and in the file or program that sets it";
@@ -49,7 +49,7 @@ pub(super) fn examine(
         && let Some((saved, Error { msg, details, .. })) = misrouted.first()
     {
         let msg = format!("{}{} may be cut off: {msg}", describe(saved), and_more(misrouted.len() - 1));
-        findings.add(network_problem(network, Error::config(msg).with_details(details)));
+        findings.add_error(network, Error::config(msg).with_details(details));
     }
     findings.record_check(SUBJECT, examined.map(drop));
 }
@@ -87,9 +87,8 @@ impl NetworkRouting<'_> {
                 // Look up the route twice: without a source address, and with the gateway address as the source. Only
                 // the second lookup reveals a policy rule that matches packets from the containers' subnet.
                 for from in [None, Some(Source::local(routed.gateway))] {
-                    if let Some(error) =
-                        self.examine_inbound(&routed, Packet { to: routed.address.addr(), from, mark: 0 })?
-                    {
+                    let packet = Packet { to: routed.address.addr(), from, mark: 0 };
+                    if let Some(error) = self.examine_inbound(&routed, packet)? {
                         return Ok(Some(error));
                     }
                 }
@@ -110,13 +109,11 @@ impl NetworkRouting<'_> {
         let gateway_link = routed.gateway_link;
         let msg = match self.table.route(packet)? {
             Some(route) if route.links.contains(&gateway_link.index) => return Ok(None),
-            Some(route) => {
-                format!(
-                    "{} sends packets for the container to the wrong interface; they should go to {}",
-                    self.describe(packet, &route)?,
-                    gateway_link.name
-                )
-            }
+            Some(route) => format!(
+                "{} sends packets for the container to the wrong interface; they should go to {}",
+                self.describe(packet, &route)?,
+                gateway_link.name
+            ),
             None => {
                 let drop = self.table.explain_drop(packet)?;
                 let msg = format!("{drop} drops the packets to the container");
@@ -141,11 +138,8 @@ impl NetworkRouting<'_> {
         let gateway_link = routed.gateway_link;
         // Represent the Internet by an address that normally matches only the default route.
         let internet_address = outside_address(Family::of(address));
-        let packet = Packet {
-            to: internet_address,
-            from: Some(Source::on_link(address, gateway_link.index, &gateway_link.name)),
-            mark: 0,
-        };
+        let source = Source::on_link(address, gateway_link.index, &gateway_link.name);
+        let packet = Packet { to: internet_address, from: Some(source), mark: 0 };
         let Some(route) = self.table.route(packet)? else {
             // The host has no route for the container's packet. This counts as a fault only if the host has a route to
             // the Internet for its own packets.
@@ -165,7 +159,7 @@ impl NetworkRouting<'_> {
             return Ok(Some(Error::config(msg).with_details(advice)));
         };
 
-        let Some(uplink) = self.host.links.get(&route.links[0]).cloned() else { return Ok(None) };
+        let Some(uplink) = self.host.links.get(&route.links[0]) else { return Ok(None) };
         let is_bridge =
             |index| self.host.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Bridge { .. }));
         // Detect a route that sends Internet traffic into a container's veth. Some network managers add a default route
@@ -181,16 +175,13 @@ impl NetworkRouting<'_> {
         if uplink.index == gateway_link.index {
             return Ok(None);
         }
-        self.examine_inbound(
-            routed,
-            Packet { to: address, from: Some(Source::on_link(internet_address, uplink.index, &uplink.name)), mark: 0 },
-        )
+        let source = Source::on_link(internet_address, uplink.index, &uplink.name);
+        self.examine_inbound(routed, Packet { to: address, from: Some(source), mark: 0 })
     }
 
     /// Describes a packet's route for a message, together with the policy rule that selects the route's table.
     fn describe(&mut self, packet: Packet<'_>, route: &ChosenRoute) -> Result<String, Error> {
-        let link = self.host.links.get(&route.links[0]).map_or("?", |link| &link.name);
-        Ok(self.table.describe(packet, route, link)?)
+        Ok(self.table.describe(packet, route, self.host.link_name(route.links[0]))?)
     }
 }
 

@@ -8,31 +8,25 @@ use cni_runtime::views::GatewayMode;
 use linux::Linux;
 use model::{ACCEPT_PUBLISHED_PORTS, Family, Kernel, LinkKind, LinkName, Netns, Problem};
 use netfilter::settings::{FILE, FirewallSettings};
-use system::message::quote;
-
-use super::findings::Findings;
-use crate::cluster::Coverage;
 use networks::cni_status::safety_keys;
 use networks::default_drop::ufw_rules::OverridableRules;
 use networks::properties::has_family;
 use networks::store::podman::find_wrong_parent;
+use system::message::quote;
+
+use super::findings::Findings;
+use crate::probes::Coverage;
 
 /// Checks the settings of `networks`, and the host's firewall settings.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], coverage: Coverage) {
     for network in networks {
-        for mistake in safety_keys::find_mistakes(network) {
-            findings.add_warning(&network.name, mistake);
-        }
-        match find_address_in_isolated_network(network) {
-            Ok(None) => {}
-            Ok(Some(problem)) => findings.add_warning(&network.name, problem),
-            Err(error) => findings.not_examined.push(format!("the bridge of network {}: {error}", network.name)),
-        }
-        match find_wrong_parent(network) {
-            Ok(None) => {}
-            Ok(Some(problem)) => findings.add_warning(&network.name, problem),
-            Err(error) => findings.not_examined.push(format!("the parent of network {}: {error}", network.name)),
-        }
+        let name = &network.name;
+        let mut mistakes = safety_keys::find_mistakes(network);
+        let address = find_address_in_isolated_network(network);
+        mistakes.extend(findings.ok_or_record(&format!("the bridge of network {name}"), address).flatten());
+        let parent = find_wrong_parent(network);
+        mistakes.extend(findings.ok_or_record(&format!("the parent of network {name}"), parent).flatten());
+        mistakes.into_iter().for_each(|mistake| findings.add_warning(name, mistake));
     }
 
     let checked = match FirewallSettings::read() {
@@ -50,9 +44,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], cover
             Err(error.into())
         }
     };
-    if let Err(error) = checked {
-        findings.not_examined.push(format!("ufw's source restrictions: {error}"));
-    }
+    findings.ok_or_record("ufw's source restrictions", checked);
 }
 
 /// Returns a message if the host has an address on a network's bridge, although its gateway mode is `isolated`. The
@@ -111,9 +103,9 @@ fn examine_source_restrictions(
     let effect = "opens published ports to all clients, and so overrides ufw's source restriction \
                   (your `ufw route allow from` rules)";
     let mut is_overridden_by_host = false;
-    for network in
-        networks.iter().filter(|network| has_accept_rules(network) && rules.has_source_restriction_for(network))
-    {
+    let is_restricted =
+        |network: &&NetworkConfig| has_accept_rules(network) && rules.has_source_restriction_for(network);
+    for network in networks.iter().filter(is_restricted) {
         if is_open(network) {
             // Removing the key is no remedy for every network: a Kubernetes node writes it again.
             let advice = "after the source restriction, deny all other clients: \

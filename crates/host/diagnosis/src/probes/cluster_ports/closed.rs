@@ -59,11 +59,6 @@ impl ClosedPort {
     #[must_use]
     pub fn to_problem(&self) -> Problem {
         let Refusal { need, direction, cause } = &self.refusal;
-        let traffic = match need.traffic {
-            Traffic::Gossip => "gossip",
-            Traffic::WireGuard => "WireGuard",
-            Traffic::Vxlan => "VXLAN",
-        };
         let peers = short_list(self.peers.iter().map(|(peer, _)| peer), MAX_NAMED_PEERS);
         let packets = match direction {
             Direction::Inbound if peers.is_empty() => "packets from other hosts".to_owned(),
@@ -71,7 +66,7 @@ impl ClosedPort {
             Direction::Outbound => format!("packets to {peers}"),
         };
         let link = if cause.names_rule() { " by" } else { ":" };
-        let msg = format!("UDP port {} ({traffic}) is closed for {packets}{link} {}", need.port, cause.text);
+        let msg = format!("UDP port {} ({}) is closed for {packets}{link} {}", need.port, need.traffic, cause.text);
         let severity = if need.urgency == Urgency::Now { Severity::Error } else { Severity::Warning };
         Problem::new(severity, msg, self.advise())
     }
@@ -84,15 +79,10 @@ impl ClosedPort {
         }
 
         let commands = peers.into_iter().map(|peer| {
-            let (client, server) =
-                if *direction == Direction::Inbound { (peer, need.local) } else { (need.local, peer) };
+            let ends = if *direction == Direction::Inbound { [peer, need.local] } else { [need.local, peer] };
+            let [client, server] = ends.map(|address| address.map(Into::into));
             let rule = cause.rule.as_ref()?;
-            let packets = Admitted {
-                client: client.map(Into::into),
-                server: server.map(Into::into),
-                ports: need.port..=need.port,
-                protocol: Protocol::Udp,
-            };
+            let packets = Admitted { client, server, ports: need.port..=need.port, protocol: Protocol::Udp };
             rule.refusal.admit(&packets, &rule.text)
         });
         match commands.collect::<Option<Vec<_>>>() {

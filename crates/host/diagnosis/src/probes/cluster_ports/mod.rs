@@ -51,7 +51,7 @@ pub(crate) fn probe(
     let probed = sender.host().and_then(|host| {
         let needs = needs::list(status, seeds, &read_overlays(host, networks)?);
         if !needs.is_empty() {
-            PortProber { host, sender: sender.start()?, results: &mut results }.probe_all(&needs);
+            results = PortProber { host, sender: sender.start()? }.probe_all(&needs);
         }
         Ok(())
     });
@@ -67,22 +67,20 @@ fn read_overlays(host: &Namespace, networks: &[NetworkConfig]) -> Result<Vec<Ove
         // The plugin's STATUS reports invalid keys.
         let (Ok(settings), Ok(mut peers)) = (conf.settings(), conf.peers()) else { continue };
         let port = settings.port.unwrap_or(VXLAN_PORT);
-        let mut overlay =
-            Overlay { vni: settings.vni, port, is_encrypted: settings.encrypted, local: None, peers: None };
+        let mut local = None;
         for link in host.links.values() {
             if let LinkKind::Vxlan(device) = &link.kind
-                && (device.vni, device.port) == (overlay.vni, port)
+                && (device.vni, device.port) == (settings.vni, port)
             {
-                overlay.local = Some(device.local);
+                local = Some(device.local);
                 if !conf.uses_agent() {
                     peers.extend(host.tunnel_peers(link)?);
                 }
             }
         }
-        if !conf.uses_agent() {
-            overlay.peers = Some(peers.into_iter().filter(|peer| host.link_with(*peer).is_none()).collect());
-        }
-        overlays.push(overlay);
+        let other_hosts = peers.into_iter().filter(|peer| host.link_with(*peer).is_none());
+        let peers = if conf.uses_agent() { None } else { Some(other_hosts.collect()) };
+        overlays.push(Overlay { vni: settings.vni, port, is_encrypted: settings.encrypted, local, peers });
     }
     Ok(overlays)
 }
@@ -90,24 +88,24 @@ fn read_overlays(host: &Namespace, networks: &[NetworkConfig]) -> Result<Vec<Ove
 struct PortProber<'a, 'host> {
     host: &'host Namespace,
     sender: &'a mut HostProbes<'host>,
-    results: &'a mut ClusterPorts,
 }
 
 impl PortProber<'_, '_> {
-    fn probe_all(&mut self, needs: &[PortNeed]) {
+    fn probe_all(&mut self, needs: &[PortNeed]) -> ClusterPorts {
+        let mut results = ClusterPorts::default();
         let mut refusals = Vec::new();
         for &need in needs {
             match self.probe_need(need) {
                 Ok(more) => {
-                    self.results.has_results = true;
+                    results.has_results = true;
                     refusals.extend(more);
                 }
                 Err(error) => {
-                    self.results.not_examined.insert(format!("this host's UDP port {}: {}", need.port, error.msg));
+                    results.not_examined.insert(format!("this host's UDP port {}: {}", need.port, error.msg));
                 }
             }
         }
-        self.results.closed = closed::group(refusals);
+        ClusterPorts { closed: closed::group(refusals), ..results }
     }
 
     fn probe_need(&mut self, mut need: PortNeed) -> Result<Vec<Refusal>, Error> {
@@ -160,9 +158,8 @@ impl PortProber<'_, '_> {
         };
         for address in find_addresses(&rules).filter(may_be_host).take(MAX_TRIED_ADDRESSES) {
             if matches!(self.probe_inbound(address, server), Ok(None)) {
-                return Err(Error::internal(format!(
-                    "no other host is known, and it is open only to some, like {address}"
-                )));
+                let reason = format!("no other host is known, and it is open only to some, like {address}");
+                return Err(Error::internal(reason));
             }
         }
         Ok(Some(cause))

@@ -7,10 +7,12 @@ use agent_protocol::status::{Host, Status};
 use agent_protocol::{VXLAN_PORT, Vni};
 
 /// What a port carries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub(crate) enum Traffic {
+    #[display("gossip")]
     Gossip,
     WireGuard,
+    #[display("VXLAN")]
     Vxlan,
 }
 

@@ -1,11 +1,11 @@
-//! Checks that the policy of iptables' `FORWARD` chain protects the containers on Docker's own bridges.
-//!
-//! Docker 27 and older need the policy DROP to block unpublished ports, but set it only if IP forwarding is off when
-//! Docker starts. cnm or another program may have enabled forwarding earlier, so `cnm status` runs this check.
+//! The checks of `cnm status` for the settings of Docker and podman themselves.
 
 use std::path::Path;
 
 use cni_protocol::Error;
+use cni_runtime::runtime::is_rootless_podman;
+use installed_runtimes::podman::find_missing_cni;
+use installed_runtimes::remedy::{describe_missing_cni, unset_backend_command};
 use model::{Family, Problem};
 use netfilter::HostFirewall;
 use system::programs;
@@ -17,7 +17,10 @@ const DOCKER_DIRECTORY: &str = "/run/docker/libnetwork";
 
 /// Warns if Docker relies on the policy DROP in `FORWARD`, but the policy is ACCEPT. This is only a warning, because
 /// the administrator may have chosen ACCEPT, or may use another firewall.
-pub(super) fn examine(findings: &mut Findings) {
+///
+/// Docker 27 and older need the policy DROP to block unpublished ports, but set it only if IP forwarding is off when
+/// Docker starts. cnm or another program may have enabled forwarding earlier.
+pub(super) fn examine_docker_policy(findings: &mut Findings) {
     if matches!(Path::new(DOCKER_DIRECTORY).try_exists(), Ok(false)) {
         return;
     }
@@ -43,4 +46,16 @@ fn accepts_unpublished_ports() -> Result<bool, Error> {
     let rules = programs::run(&programs::find("iptables", "iptables")?, &["-w", "-S"], "")?;
     let has_bridge = rules.lines().any(|rule| rule.starts_with("-A FORWARD -o ") && rule.ends_with(" -j DOCKER"));
     Ok(has_bridge && !HostFirewall::new(linux::is_own_address).has_iptables_default_drop(Family::V4)?)
+}
+
+/// Warns if root's podman refuses every command because of its setting `network_backend`: a switch to CNI that has
+/// outlived podman 4.
+pub(super) fn examine_podman_backend(findings: &mut Findings) {
+    if is_rootless_podman() {
+        return;
+    }
+    if let Some(Some(file)) = findings.ok_or_record("podman's network backend", find_missing_cni()) {
+        let advice = format!("run: {}", unset_backend_command(&file));
+        findings.add(Problem::warning(format!("podman {}", describe_missing_cni(&file)), advice));
+    }
 }
