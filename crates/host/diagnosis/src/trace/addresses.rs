@@ -76,9 +76,8 @@ pub(super) fn probe_server(
         let order = if is_preferred { ", and which the client tries first" } else { "" };
         if !is_other_family || failed_first.contains(&address) || is_preferred {
             let command = prober.options.command_for(&address.to_string());
-            report
-                .caveats
-                .push(format!("{name} also has the address {address}, which {outcome}{order}; see: {command}"));
+            let caveat = format!("{name} also has the address {address}, which {outcome}{order}; see: {command}");
+            report.caveats.push(caveat);
         }
     }
 

@@ -82,10 +82,8 @@ fn find_remote_address(inventory: &Inventory, options: &TraceOptions) -> Result<
         inventory.cluster.addresses_of(from)
     };
     let family = options.family.or(options.to.name.parse().ok().map(Family::of)).unwrap_or(Family::V4);
-    addresses
-        .into_iter()
-        .min_by_key(|address| Family::of(*address) != family)
-        .ok_or_else(|| unknown_error(inventory, from))
+    let preferred = addresses.into_iter().min_by_key(|address| Family::of(*address) != family);
+    preferred.ok_or_else(|| unknown_error(inventory, from))
 }
 
 fn unknown_error(inventory: &Inventory, from: &str) -> Error {

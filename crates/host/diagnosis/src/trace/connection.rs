@@ -53,6 +53,11 @@ impl<'a> Connection<'a> {
         self.client.filter(|client| client.has_netns())
     }
 
+    /// Whether a container has the client's network namespace.
+    pub(super) fn is_client(&self, container: &KnownContainer) -> bool {
+        self.client.is_some_and(|client| client.inode == container.inode)
+    }
+
     pub(super) fn is_host_address(&self, address: IpAddr) -> bool {
         self.inventory.host.has_address(address)
     }
@@ -67,11 +72,10 @@ impl<'a> Connection<'a> {
         if !self.is_host_address(destination.ip()) {
             return None;
         }
-        let is_match = |published: &&PublishedPort| {
-            (published.host_port, published.protocol) == (destination.port(), self.options.to.protocol)
-                && published.is_at(destination.ip())
-        };
-        self.inventory.netns_owners().find_map(|container| Some((container, *container.ports.iter().find(is_match)?)))
+        self.inventory.netns_owners().find_map(|container| {
+            let mut ports = container.ports_from(destination.port(), self.options.to.protocol);
+            Some((container, ports.find(|published| published.is_at(destination.ip()))?))
+        })
     }
 
     /// Returns the host's address in a container's network. Prefers IPv4.

@@ -15,7 +15,6 @@ mod connection;
 mod continuation;
 mod follow_up;
 mod inventory;
-mod other_node;
 mod prober;
 mod remedy;
 mod server;

@@ -1,7 +1,6 @@
 //! Sends the probes of a connection, and records the facts about a lost one.
 
 use std::net::SocketAddr;
-use std::ops::Deref;
 
 use cni_protocol::Error;
 use cni_runtime::repair::RepairMode;
@@ -9,7 +8,7 @@ use cni_runtime::runtime::Runtime;
 use model::{Family, ingress_addresses};
 use networks::default_drop::advise_allowing_table;
 use networks::repair::{Outcome, repair_attachments};
-use packet_trace::{Namespace, Protocol, Report, Request, Source, Translator};
+use packet_trace::{DroppingRule, Namespace, Protocol, Report, Request, Source, Translator};
 
 use super::causes::{self, Difference, Failure, LossFacts};
 use super::connection::{Connection, TraceOptions};
@@ -18,18 +17,12 @@ use super::inventory::host::HostRoute;
 use super::remedy::Correctable;
 
 /// A [`Connection`] with access to the kernel and the plugins.
+#[derive(derive_more::Deref)]
 pub(super) struct Prober<'a> {
+    #[deref]
     pub(super) connection: Connection<'a>,
     pub(super) runtime: &'a Runtime,
     pub(super) host: &'a Namespace,
-}
-
-impl<'a> Deref for Prober<'a> {
-    type Target = Connection<'a>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.connection
-    }
 }
 
 impl Prober<'_> {
@@ -55,18 +48,10 @@ impl Prober<'_> {
             containers.push(self.inventory.containers.iter().find(is_meant).unwrap_or(owner).to_traced());
         }
         let TraceOptions { forwarder, lists_rules, size, .. } = *self.options;
+        let containers = &containers;
         let source = source.clone();
         let size = size.unwrap_or_default();
-        let request = Request {
-            source,
-            forwarder,
-            destination,
-            translator,
-            protocol,
-            size,
-            lists_rules,
-            containers: &containers,
-        };
+        let request = Request { source, forwarder, destination, translator, protocol, size, lists_rules, containers };
         packet_trace::trace(self.host, &request)
     }
 
@@ -75,15 +60,14 @@ impl Prober<'_> {
         let Some(cause) = &report.cause else { return Ok(()) };
         let failure = Failure { connection: self, destination, report, cause, facts: &LossFacts::default() };
         let ends = [self.isolated_client(), failure.server()];
+        let allow_table =
+            |rule: &DroppingRule| advise_allowing_table(&rule.refusal, rule.host_packet?.source.ip()).ok()?;
         let facts = LossFacts {
             route_to_machine: HostRoute::read(self.host, failure.machine())?,
             ingress_target: report.redirection.and_then(|target| self.find_ingress_target(target)),
             differences: ends.into_iter().flatten().filter_map(|end| self.find_difference(end)).collect(),
             // If the settings are invalid, the trace advises a rule for this one connection.
-            table_remedy: cause
-                .rule
-                .as_ref()
-                .and_then(|rule| advise_allowing_table(&rule.refusal, rule.host_packet?.source.ip()).ok().flatten()),
+            table_remedy: cause.rule.as_deref().and_then(allow_table),
         };
         if let Some(cause) = causes::explain(&Failure { facts: &facts, ..failure }) {
             report.cause = Some(cause);

@@ -9,18 +9,17 @@ use cni_runtime::id::is_prefix_of;
 use model::Family;
 use netfilter::HostFirewall;
 use packet_trace::{Cause, CauseKind, Resolution, RootDirectory, Source, StubResolver};
-use system::message::quote;
-use system::message::short_list;
+use system::message::{quote, short_list};
 
-use super::causes::{explain_lost_netns, format_target};
+use super::causes::explain_lost_netns;
 use super::connection::Connection;
+use super::continuation::refer_to_clients_node;
 use super::follow_up::dns_servers::Lookup;
 use super::follow_up::lookup;
-use super::inventory::{Engine, KnownContainer, PublishedPort, State, pods};
-use super::other_node::refer_to_clients_node;
+use super::inventory::{Engine, KnownContainer, State, pods};
 use super::prober::Prober;
 use super::remedy::Correctable;
-use super::target::{HOST, Target, check_unicast};
+use super::target::{HOST, Target, check_unicast, connect_to};
 
 const MAX_LISTED_ADDRESSES: usize = 4;
 /// A lookup that takes this long is reported, because many programs give up or seem to hang.
@@ -170,17 +169,12 @@ fn explain_name_outside(
 
     let owner = container.and_then(|container| prober.inventory.in_netns(&container.netns));
     let owner = owner.filter(|owner| owner.networks().any(|network| network.can_publish_ports));
-    let is_meant = |published: &&PublishedPort| {
-        (published.container_port, published.protocol) == (*port, *protocol)
-            && (host_address.is_loopback() || published.is_at(host_address))
+    let mut ports = owner.into_iter().flat_map(|owner| owner.ports_to(*port, *protocol));
+    let advice = match ports.find(|published| host_address.is_loopback() || published.is_at(host_address)) {
+        Some(published) => connect_to(published.host_address.unwrap_or(host_address), published.host_port),
+        None => connect_to(addresses.first()?, *port),
     };
-    let target = match owner.into_iter().flat_map(|owner| &owner.ports).find(is_meant) {
-        Some(published) => {
-            format_target(&published.host_address.unwrap_or(host_address).to_string(), published.host_port)
-        }
-        None => format_target(&addresses.first()?.to_string(), *port),
-    };
-    Some(format!("{problem}; connect to {target}"))
+    Some(format!("{problem}; {advice}"))
 }
 
 /// Finds the server among this host's running containers, without a DNS lookup.
@@ -189,9 +183,7 @@ pub(super) fn find_by_container_name(prober: &Prober<'_>) -> Option<Server> {
     let name = &options.to.name;
     let by_name = inventory.find(name).ok().flatten();
     let by_alias = inventory.containers.iter().filter(|container| container.is_called(name));
-    let is_apart = |server: &&KnownContainer| {
-        prober.client.is_some_and(|client| client.networks_shared_with(server).next().is_none())
-    };
+    let is_apart = |server: &&KnownContainer| prober.client.is_some_and(|client| !client.shares_network_with(server));
     let running = by_name.into_iter().chain(by_alias).filter(|server| server.state != State::Stopped);
     // Several projects may have the name. Take the first container that shares a network with the client, if any does.
     let server = running.min_by_key(is_apart)?;
@@ -323,20 +315,17 @@ pub(super) fn rank_addresses(prober: &Prober<'_>, server: &Server) -> Result<Vec
 
     // Refuse the trace if neither the client nor the server is on this host. The probe has the client's source
     // address, so this host would send a packet with a forged source address to another machine.
-    if matches!(source, Source::Elsewhere { .. }) {
+    if let Source::Elsewhere { address: client, .. } = source {
         if address.is_loopback() {
-            return Err(Error::config(format!("for a program on {from}, {name} is {from} itself, and not this host"))
-                .with_details(
-                    "let it connect to this host's address, and trace that with: cnm trace CLIENT host:PORT",
-                ));
+            let msg = format!("for a program on {from}, {name} is {from} itself, and not this host");
+            let advice = "let it connect to this host's address, and trace that with: cnm trace CLIENT host:PORT";
+            return Err(Error::config(msg).with_details(advice));
         }
         if !prober.is_host_address(address) && prober.inventory.with_address(address).is_none() {
             if let Some(elsewhere) = refer_to_clients_node(options) {
                 return Err(elsewhere);
             }
-            if let Source::Elsewhere { address: client, .. } = source {
-                check_routing_block(prober, *client, address)?;
-            }
+            check_routing_block(prober, *client, address)?;
             return Err(Error::config(format!("neither {from} nor {address} is on this host")).with_details(
                 "run the trace on the source's or the destination's host; if NAT forwards the destination address \
                  to this host, replace that address with the word `host`, as in `cnm trace CLIENT host:PORT`",

@@ -5,6 +5,7 @@ use std::slice;
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
+use itertools::Itertools;
 use model::{Family, KernelNames, VirtualAddress};
 use networks::cluster::agent;
 use resolver_client::Directory;
@@ -143,10 +144,7 @@ pub(super) fn strip_domain(name: &str, network: &str) -> Result<String, Error> {
 
 /// Lists the networks in which this host has containers, the client's networks first.
 fn list_networks<'a>(connection: &Connection<'a>) -> Vec<&'a str> {
-    let mut networks = Vec::from_iter(connection.inventory.saved_results.iter().map(|saved| saved.id.network.as_str()));
-    networks.sort_unstable();
-    networks.dedup();
-    networks
-        .sort_by_key(|name| !connection.client.is_some_and(|client| client.networks().any(|own| own.name == *name)));
-    networks
+    let names = connection.inventory.saved_results.iter().map(|saved| saved.id.network.as_str());
+    let is_clients = |name: &str| connection.client.is_some_and(|client| client.networks().any(|own| own.name == name));
+    names.sorted_by_key(|name| (!is_clients(name), *name)).dedup().collect()
 }

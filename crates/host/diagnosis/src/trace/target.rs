@@ -53,14 +53,8 @@ impl Target {
 
 /// Splits a suffix like `/udp` from the argument. Any other slash stays part of the name, as in `/run/netns/a`.
 fn split_protocol(argument: &str) -> (&str, Option<Protocol>) {
-    for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Icmp] {
-        if let Some((address, suffix)) = argument.rsplit_once('/')
-            && suffix.eq_ignore_ascii_case(&protocol.to_string())
-        {
-            return (address, Some(protocol));
-        }
-    }
-    (argument, None)
+    let split = argument.rsplit_once('/').and_then(|(address, suffix)| Some((address, suffix.parse().ok()?)));
+    split.map_or((argument, None), |(address, protocol)| (address, Some(protocol)))
 }
 
 /// Formats a name or address with a port, as in the argument `TO`. The port 0 stands for a ping.
@@ -70,6 +64,11 @@ pub(super) fn format_target(name: &str, port: u16) -> String {
         Ok(address) => SocketAddr::new(address, port).to_string(),
         Err(_) => format!("{name}:{port}"),
     }
+}
+
+/// Advises to connect to a `server`, which is a name or an address.
+pub(super) fn connect_to(server: impl ToString, port: u16) -> String {
+    format!("connect to {}", format_target(&server.to_string(), port))
 }
 
 /// Returns `address` if it can be traced: it must be a unicast address, and not an IPv6 link-local address.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use agent_protocol::status::Host;
 use model::Problem;
-use packet_trace::{Cause, CauseKind, Fault, Report, Source, StepKind};
+use packet_trace::{Cause, CauseKind, Departure, Fault, Report, Source, StepKind};
 
 use super::Failure;
 use crate::cluster::is_about;
@@ -59,6 +59,12 @@ impl<'a> Path<'a> {
             |problem: &&Problem| problem.vni.map_or(kind == CauseKind::Firewall, |vni| vni == self.overlay.vni);
         let problem = problems_of(self.facts, host).filter(is_cause).min_by_key(|problem| problem.vni)?;
         Some(Cause { fault: Some(Fault::BetweenHosts), ..to_cause(kind, problem.clone()) })
+    }
+
+    /// Returns the overlay's problems with the other host.
+    fn problems(&self) -> impl Iterator<Item = &'a Problem> {
+        let of_host = self.host.into_iter().flat_map(|host| problems_of(self.facts, host));
+        of_host.filter(|problem| problem.vni == Some(self.overlay.vni))
     }
 
     /// Returns why this host may lack the forwarding entries for the address.
@@ -183,8 +189,7 @@ pub(crate) fn examine_arrival(connection: &Connection<'_>, report: &mut Report) 
             host.name
         ),
     });
-    let problems = problems_of(path.facts, host).filter(|problem| problem.vni == Some(path.overlay.vni));
-    report.caveats.extend(problems.map(describe_problem));
+    report.caveats.extend(path.problems().map(describe_problem));
 }
 
 fn describe_unseen_arrival(client: IpAddr) -> String {
@@ -200,23 +205,15 @@ fn describe_problem(problem: &Problem) -> String {
 
 /// Returns the overlay's problems with the host to which a probe has gone, unless the report has them already.
 pub(crate) fn list_path_problems(connection: &Connection<'_>, report: &Report) -> Vec<String> {
-    let Some(departure) = report.departure.filter(|departure| departure.tunnel_peer.is_some()) else {
-        return Vec::new();
-    };
+    let Some(Departure { destination, tunnel_peer: Some(peer), .. }) = report.departure else { return Vec::new() };
     let facts = &*connection.inventory.cluster;
-    let Some(Path { overlay, host: Some(host), .. }) =
-        Path::to(facts, departure.destination.ip(), departure.tunnel_peer)
-    else {
-        return Vec::new();
+    let Some(path) = Path::to(facts, destination.ip(), Some(peer)) else { return Vec::new() };
+    let is_new = |problem: &&Problem| {
+        let leaves_open =
+            |cause: &Cause| cause.kind == CauseKind::Unknown && cause.advice.as_ref() != Some(&problem.details);
+        report.cause.as_ref().is_none_or(leaves_open)
     };
-    let mut problems = Vec::from_iter(problems_of(facts, host).filter(|problem| problem.vni == Some(overlay.vni)));
-    problems.retain(|problem| {
-        report
-            .cause
-            .as_ref()
-            .is_none_or(|cause| cause.kind == CauseKind::Unknown && cause.advice.as_ref() != Some(&problem.details))
-    });
-    problems.into_iter().map(describe_problem).collect()
+    path.problems().filter(is_new).map(describe_problem).collect()
 }
 
 fn problems_of<'a>(facts: &'a ClusterFacts, host: &'a Host) -> impl Iterator<Item = &'a Problem> {
@@ -249,8 +246,8 @@ pub(crate) fn find_missing_host(connection: &Connection<'_>, client: &KnownConta
             problems.extend(find_missing_host_in(facts, overlay));
         } else if client.networks().any(|network| network.name == overlay.name) {
             // A local network of the same name hides the overlay.
-            problems
-                .extend(facts.problems.iter().find(|problem| problem.network.as_ref() == Some(&overlay.name)).cloned());
+            let hiding = facts.problems.iter().find(|problem| problem.network.as_ref() == Some(&overlay.name));
+            problems.extend(hiding.cloned());
         }
     }
     problems.into_iter().min_by_key(Problem::is_warning)

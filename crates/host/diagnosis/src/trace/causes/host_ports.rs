@@ -4,12 +4,11 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use packet_trace::tracer::HookPoint;
-use packet_trace::{Cause, CauseKind, Protocol};
+use packet_trace::{Cause, CauseKind, Protocol, Source};
 use system::message::short_list;
 
 use super::ports::{MAX_LISTED, advise_container, list_open_ports, upper_case};
-use super::{Failure, cluster, describe_networks, setup};
-use crate::trace::connection::Connection;
+use super::{Failure, cluster, describe_membership, setup};
 use crate::trace::inventory::{Engine, KnownContainer, PublishedPort, State};
 use crate::trace::remedy::{self, Correctable};
 
@@ -28,16 +27,16 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         return Some(Cause { kind: CauseKind::Unknown, ..failure.restate(text) });
     }
 
-    let mut requests = list_ports(connection);
-    requests.retain(|(_, published)| published.host_port == destination.port());
-    let (stopped, running): (Vec<_>, Vec<_>) =
-        requests.into_iter().partition(|(container, _)| container.state == State::Stopped);
+    let owners = connection.inventory.containers.iter().filter(|container| container.netns_owner.is_none());
+    let requests = owners.flat_map(|container| container.ports.iter().map(move |published| (container, *published)));
+    let of_port = requests.filter(|(_, published)| published.host_port == destination.port());
+    let (stopped, running): (Vec<_>, Vec<_>) = of_port.partition(|(container, _)| container.state == State::Stopped);
     let mismatches = |published: &PublishedPort| (published.protocol != protocol, !published.is_at(destination.ip()));
     if let Some((container, published)) = running.into_iter().min_by_key(|(_, published)| mismatches(published)) {
         return Some(explain_published(failure, container, published));
     }
     // If the host has its own server on the port, the packet trace has already said what is wrong with that server.
-    if connection.inventory.host.sockets.of(protocol).iter().any(|socket| socket.address.port() == destination.port()) {
+    if connection.inventory.host.sockets.on_port(destination.port(), protocol).next().is_some() {
         return None;
     }
 
@@ -50,10 +49,9 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         findings = find_remote_publishers(failure);
     }
     let list = short_list(findings.iter().map(|finding| &finding.text), MAX_LISTED);
-    let cause = failure.restate(format!(
-        "port {}/{protocol} of the host is not published, and has no server; {list}",
-        destination.port()
-    ));
+    let port = destination.port();
+    let cause =
+        failure.restate(format!("port {port}/{protocol} of the host is not published, and has no server; {list}"));
     match findings.as_slice() {
         [] => None,
         [finding] => Some(Cause { advice: finding.advice.clone(), ..cause }),
@@ -69,25 +67,17 @@ fn is_dropped_without_server(failure: &Failure<'_>) -> bool {
         cause.rule.as_ref().filter(|rule| rule.refusal.hook == HookPoint::Input).and_then(|rule| rule.host_packet);
     // conmon's socket only reserves a published port, whereas Docker's is a proxy.
     let is_reserved = connection.find_publisher(destination).is_some_and(|owner| owner.engine != Engine::Docker);
-    let may_accept = |address: SocketAddr| {
-        address.port() == destination.port() && (address.ip().is_unspecified() || address.ip() == destination.ip())
-    };
-    let sockets = connection.inventory.host.sockets.of(connection.options.to.protocol);
+    let may_accept = |address: IpAddr| address.is_unspecified() || address == destination.ip();
+    let mut sockets = connection.inventory.host.sockets.on_port(destination.port(), connection.options.to.protocol);
     !cause.is_for_reply
         && packet.is_some_and(|packet| packet.destination == destination)
-        && (is_reserved || !sockets.iter().any(|socket| may_accept(socket.address)))
+        && (is_reserved || !sockets.any(|socket| may_accept(socket.address.ip())))
 }
 
 /// A container that the user may mean by a port of the host, and what would make it get the connection.
 struct Finding {
     text: String,
     advice: Option<String>,
-}
-
-/// Lists the ports that the host's containers have asked for.
-fn list_ports<'a>(connection: &Connection<'a>) -> Vec<(&'a KnownContainer, PublishedPort)> {
-    let owners = connection.inventory.containers.iter().filter(|container| container.netns_owner.is_none());
-    owners.flat_map(|container| container.ports.iter().map(move |published| (container, *published))).collect()
 }
 
 /// Explains why the probe has not reached a container that has asked for the host's port.
@@ -100,8 +90,8 @@ fn explain_published(failure: &Failure<'_>, container: &KnownContainer, publishe
 
     if container.uses_host_network {
         let text = format!("{name} uses the host's network, where `{published}` has no effect");
-        let cause = failure.restate(text);
-        return if port == container_port { cause } else { cause.with_advice(connect_to(failure, container_port)) };
+        let advice = (port != container_port).then(|| connect_to_port(failure, container_port));
+        return Cause { advice, ..failure.restate(text) };
     }
     if !container.networks().any(|network| network.can_publish_ports) && !container.attachments.is_empty() {
         return explain_unpublishable(failure, container, published);
@@ -111,13 +101,14 @@ fn explain_published(failure: &Failure<'_>, container: &KnownContainer, publishe
         let advice = if list_open_ports(container, protocol).contains(&container_port) {
             remedy::publish(container, PublishedPort { protocol, ..published })
         } else {
-            Some(format!("{}/{}", connect_to(failure, port), published.protocol))
+            Some(format!("{}/{}", connect_to_port(failure, port), published.protocol))
         };
         return Cause { advice, ..failure.restate(text) };
     }
     if let Some(address) = published.host_address.filter(|address| *address != destination.ip()) {
+        let is_from_host = matches!(connection.source, Source::Host(_));
         let advice = match connection.isolated_client() {
-            _ if !address.is_loopback() && destination.ip().is_loopback() || is_local_client(failure) => {
+            _ if !address.is_loopback() && destination.ip().is_loopback() || is_from_host => {
                 Some(format!("connect to {}", SocketAddr::new(address, port)))
             }
             Some(client) => Some(advise_container(connection, client, container, container_port)),
@@ -137,20 +128,14 @@ fn explain_published(failure: &Failure<'_>, container: &KnownContainer, publishe
 
 /// Explains a port of a container whose networks publish no ports.
 fn explain_unpublishable(failure: &Failure<'_>, container: &KnownContainer, published: PublishedPort) -> Cause {
-    let mut text =
-        format!("`{published}` has no effect, because {} is in {}", container.name, describe_networks(container));
+    let text = format!("`{published}` has no effect, because {}", describe_membership(container));
     if container.internal_network().is_some() {
-        text += ", which is internal";
         let advice = format!("start {} in a network that is not internal, too", container.name);
-        return failure.restate(text).with_advice(advice);
+        return failure.restate(text + ", which is internal").with_advice(advice);
     }
-    let cause = failure.restate(text + ", which publishes no ports");
-    match container.addresses.first() {
-        Some(address) => {
-            cause.with_advice(format!("connect to {}", SocketAddr::new(*address, published.container_port)))
-        }
-        None => cause,
-    }
+    let server = container.addresses.first().map(|address| SocketAddr::new(*address, published.container_port));
+    let advice = server.map(|server| format!("connect to {server}"));
+    Cause { advice, ..failure.restate(text + ", which publishes no ports") }
 }
 
 /// Finds the running containers that have the probe's port at their own address.
@@ -164,22 +149,17 @@ fn find_unpublished_servers(failure: &Failure<'_>) -> Vec<Finding> {
     for container in connection.inventory.netns_owners() {
         let name = &container.name;
         let open_ports = list_open_ports(container, protocol);
-        let is_match = |published: &&PublishedPort| (published.container_port, published.protocol) == (port, protocol);
-        let (text, advice) = match container.ports.iter().find(is_match) {
-            Some(&published) if open_ports.contains(&published.host_port) && !open_ports.contains(&port) => {
+        let (text, advice) = match container.ports_to(port, protocol).next() {
+            Some(published) if open_ports.contains(&published.host_port) && !open_ports.contains(&port) => {
                 let swapped = PublishedPort { host_port: port, container_port: published.host_port, ..published };
-                (
-                    format!("{name} has `{published}`, but the host's port must come first"),
-                    remedy::publish(container, swapped),
-                )
+                let text = format!("{name} has `{published}`, but the host's port must come first");
+                (text, remedy::publish(container, swapped))
             }
             Some(published) if published.is_at(destination.ip()) => {
                 let text = format!("{name} publishes its port {port} as {}", published.host_port);
-                (text, Some(connect_to(failure, published.host_port)))
+                (text, Some(connect_to_port(failure, published.host_port)))
             }
-            _ if open_ports.contains(&port)
-                && connection.client.is_none_or(|client| client.inode != container.inode) =>
-            {
+            _ if open_ports.contains(&port) && !connection.is_client(container) => {
                 let wanted =
                     PublishedPort { host_address: Some(host_address), host_port: port, container_port: port, protocol };
                 let advice = match connection.isolated_client() {
@@ -207,7 +187,7 @@ fn find_remote_publishers(failure: &Failure<'_>) -> Vec<Finding> {
         let port = failure.destination.port();
         if let Some((member, published)) = ports.find(|(_, other)| other.target.port() == port && other.port != port) {
             let text = format!("{} publishes its port {port} as {}", member.endpoint.short_name(), published.port);
-            findings.push(Finding { text, advice: Some(connect_to(failure, published.port)) });
+            findings.push(Finding { text, advice: Some(connect_to_port(failure, published.port)) });
         } else if !overlay.has_ingress && !members.is_empty() {
             let text =
                 format!("the network {name} has no ingress, so each host publishes only its own containers' ports");
@@ -225,12 +205,7 @@ fn find_remote_publishers(failure: &Failure<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Whether the client is a program of the host.
-const fn is_local_client(failure: &Failure<'_>) -> bool {
-    matches!(failure.connection.source, packet_trace::Source::Host(_))
-}
-
 /// Advises the probe's destination address with another port.
-fn connect_to(failure: &Failure<'_>, port: u16) -> String {
+fn connect_to_port(failure: &Failure<'_>, port: u16) -> String {
     format!("connect to {}", SocketAddr::new(failure.destination.ip(), port))
 }

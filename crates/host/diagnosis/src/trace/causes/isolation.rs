@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use packet_trace::{Cause, CauseKind, Fault, Source};
 
-use super::{Failure, describe_networks, describe_separation, format_target, ports};
+use super::{Failure, connect_to, describe_networks, describe_separation, ports};
 use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork, PublishedPort};
 use crate::trace::remedy::{self, Correctable};
 
@@ -29,15 +29,12 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         return explain_missing_family(failure, client);
     }
     // Without this drop, the networks would still stop the probe.
-    let is_closed_anyway = is_dropped_in_forwarding(cause)
-        && (client.is_some_and(|client| client.internal_network().is_some())
-            || network
-                .is_some_and(|network| network.is_internal || network.engine == Engine::Docker && client.is_some()));
-    if !client_lacks_route
-        && !is_closed_anyway
-        && cause.kind != CauseKind::Option
-        && !is_dropped_by_engine(failure, network)
-    {
+    let is_closed =
+        |network: &KnownNetwork| network.is_internal || network.engine == Engine::Docker && client.is_some();
+    let is_client_internal = client.is_some_and(|client| client.internal_network().is_some());
+    let is_closed_anyway = is_dropped_in_forwarding(cause) && (is_client_internal || network.is_some_and(is_closed));
+    let is_isolated = client_lacks_route || is_closed_anyway || cause.kind == CauseKind::Option;
+    if !is_isolated && !is_dropped_by_engine(failure, network) {
         return None;
     }
     match (client, server.zip(network)) {
@@ -125,8 +122,7 @@ pub(crate) fn explain_containers(
         let text = format!(
             "{address} is the address of {server_name} in the network {network_name}, which {client_name} is not in"
         );
-        let target = format_target(&shared_address.to_string(), destination.port());
-        return Some(failure.restate(text).with_advice(format!("connect to {target}")));
+        return Some(failure.restate(text).with_advice(connect_to(shared_address, destination.port())));
     }
     let advice = if remedy::is_safe_to_join(client, network) {
         Correctable::OutsideOfNetwork(connection.inventory, client, network).into()
@@ -140,7 +136,7 @@ pub(crate) fn explain_containers(
 fn explain_published_port(failure: &Failure<'_>, client: &KnownContainer) -> Option<Cause> {
     let Failure { connection, destination, .. } = *failure;
     let (server, published) = connection.find_published_port(destination)?;
-    if client.networks_shared_with(server).next().is_some() || client.has_unknown_networks() {
+    if client.shares_network_with(server) || client.has_unknown_networks() {
         return None;
     }
     let text = format!("{}, and published ports are closed between them", describe_separation(client, server));
@@ -182,11 +178,8 @@ fn explain_missing_family(failure: &Failure<'_>, client: &KnownContainer) -> Opt
     let network = client.networks().next()?;
     let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
     let cause = failure.restate(format!("{address} needs {family}, which {} does not have", describe_networks(client)));
-    Some(if address.is_ipv6() {
-        cause.with_advice(remedy::enable_ipv6(failure.connection.inventory, network))
-    } else {
-        cause
-    })
+    let advice = address.is_ipv6().then(|| remedy::enable_ipv6(failure.connection.inventory, network));
+    Some(Cause { advice, ..cause })
 }
 
 /// Explains why another machine does not reach a container's own address.
@@ -202,17 +195,14 @@ fn explain_direct_access(failure: &Failure<'_>, server: &KnownContainer, network
     let host_address = connection.inventory.host.address_for(client)?;
     let port = destination.port();
     let protocol = connection.options.to.protocol;
-    let is_usable = |published: &&PublishedPort| {
-        (published.container_port, published.protocol) == (port, protocol) && published.is_at(host_address)
-    };
-    let connect_to = |port| format!("connect to {}", SocketAddr::new(host_address, port));
-    let advice = match server.ports.iter().find(is_usable) {
-        Some(published) => Some(connect_to(published.host_port)),
+    let connect_to_host = |port| format!("connect to {}", SocketAddr::new(host_address, port));
+    let advice = match server.ports_to(port, protocol).find(|published| published.is_at(host_address)) {
+        Some(published) => Some(connect_to_host(published.host_port)),
         None if port == 0 => None,
         None => {
             let wanted =
                 PublishedPort { host_address: Some(host_address), host_port: port, container_port: port, protocol };
-            remedy::publish(server, wanted).map(|publish| format!("{publish}, and {}", connect_to(port)))
+            remedy::publish(server, wanted).map(|publish| format!("{publish}, and {}", connect_to_host(port)))
         }
     };
     Some(Cause { advice, ..cause })

@@ -32,9 +32,7 @@ fn explain_own_host(failure: &Failure<'_>) -> Option<Cause> {
     let (container, address) = match connection.inventory.with_address(destination.ip()) {
         _ if matches!(connection.source, Source::Elsewhere { .. }) => return None,
         // The packets of a container in another network pass the host, too.
-        Some(server) if client.is_none_or(|client| client.networks_shared_with(server).next().is_none()) => {
-            (server, destination.ip())
-        }
+        Some(server) if client.is_none_or(|client| !client.shares_network_with(server)) => (server, destination.ip()),
         None if connection.is_host_address(destination.ip()) => (client?, failure.report.source?),
         _ => return None,
     };

@@ -17,7 +17,6 @@ pub(super) mod ports;
 pub(super) mod readiness;
 pub(super) mod remote_containers;
 pub(super) mod resolved_names;
-pub(super) mod resolvers;
 mod setup;
 #[cfg(test)]
 mod tests;
@@ -30,7 +29,7 @@ use super::connection::Connection;
 use super::inventory::KnownContainer;
 use super::inventory::host::HostRoute;
 use super::remedy::Correctable;
-pub(super) use super::target::format_target;
+pub(super) use super::target::{connect_to, format_target};
 
 /// A probe that did not get through.
 #[derive(Clone, Copy)]
@@ -142,13 +141,12 @@ pub(super) fn explain_lost_netns(container: &KnownContainer) -> Option<Cause> {
 
 /// Says in which networks two containers are that have none in common.
 fn describe_separation(client: &KnownContainer, server: &KnownContainer) -> String {
-    format!(
-        "{} is in {}, and {} is in {}",
-        server.name,
-        describe_networks(server),
-        client.name,
-        describe_networks(client)
-    )
+    format!("{}, and {}", describe_membership(server), describe_membership(client))
+}
+
+/// Says in which networks a container is: `web is in the network shop`.
+pub(super) fn describe_membership(container: &KnownContainer) -> String {
+    format!("{} is in {}", container.name, describe_networks(container))
 }
 
 /// Lists a container's networks for a sentence: `the network shop`, or `the networks front, back`.

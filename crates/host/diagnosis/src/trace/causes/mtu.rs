@@ -45,12 +45,8 @@ fn find_tunnel_mtu(connection: &Connection<'_>, departure: Departure) -> Option<
 /// Advises the option that gives the client's network the MTU of the path.
 pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, report, cause, .. } = *failure;
-    let attachment =
-        connection.isolated_client().zip(report.source).and_then(|(client, source)| client.attachment_with(source));
-    let (Some(attachment), Some(Fault::TooLarge(mtu))) = (attachment, cause.fault) else {
-        return None;
-    };
-    let network = &attachment.network;
+    let Some(Fault::TooLarge(mtu)) = cause.fault else { return None };
+    let network = &connection.isolated_client()?.attachment_with(report.source?)?.network;
     let advice = match network.engine {
         Engine::Docker if network.is_default() => {
             format!("put \"mtu\": {mtu} into /etc/docker/daemon.json, and restart Docker")

@@ -1,11 +1,16 @@
-//! Explains why a name does not resolve, if the name is a container's or the host's.
+//! Explains why a name does not resolve, if the name is a container's or the host's, or if the queries miss the
+//! DNS server of the container's network.
 
+use std::net::IpAddr;
+
+use model::KernelNames;
 use model::keys::misspelling::most_similar;
 use packet_trace::{Cause, CauseKind};
+use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS, attachment_address};
 
-use super::resolvers::{FailedLookup, explain_bypassed_resolver, explain_unused_resolver};
 use super::{
-    cluster, describe_networks, describe_separation, explain_lost_netns, format_target, ports, remote_containers,
+    Difference, cluster, connect_to, describe_membership, describe_networks, describe_separation, explain_lost_netns,
+    ports, remote_containers,
 };
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{Engine, KnownContainer, State};
@@ -13,6 +18,48 @@ use crate::trace::remedy::{self, Correctable, Remedy};
 
 /// The names under which Docker Desktop and podman offer the host to containers.
 const HOST_NAMES: [&str; 2] = ["host.docker.internal", "host.containers.internal"];
+
+/// A container's lookup of the server's name that has found no address.
+pub(crate) struct FailedLookup<'a> {
+    pub(crate) connection: &'a Connection<'a>,
+    pub(crate) name: &'a str,
+    /// The name without the name or domain of one of the client's overlays.
+    pub(crate) short_name: String,
+    /// The client's first DNS server, if it has one.
+    pub(crate) first_server: Option<IpAddr>,
+    /// Whether a DNS server has said that the name has no address, instead of failing.
+    pub(crate) is_denied: bool,
+    /// Whether the first server fails only for names without a dot.
+    pub(crate) needs_dot: bool,
+    /// Whether the first server resolves the client's own name.
+    pub(crate) resolves_containers: bool,
+    /// Whether the host's `/etc/hosts` has the name.
+    pub(crate) is_known_to_host: bool,
+    /// Why the queries that the container sends to Docker's DNS server do not get to cnm's resolver.
+    pub(crate) changed_interception: Option<Difference>,
+}
+
+impl<'a> FailedLookup<'a> {
+    /// Returns a lookup for which no query was sent.
+    pub(crate) fn without_queries(connection: &'a Connection<'a>) -> Self {
+        let name = &connection.options.to.name;
+        Self {
+            connection,
+            name,
+            short_name: name.clone(),
+            first_server: None,
+            is_denied: false,
+            needs_dot: false,
+            resolves_containers: false,
+            is_known_to_host: false,
+            changed_interception: None,
+        }
+    }
+
+    pub(crate) fn failure(&self, reason: impl AsRef<str>) -> Cause {
+        self.connection.name_failure(reason)
+    }
+}
 
 /// Explains the failed lookup of a `client`. `None` if the cause may be a DNS server.
 pub(crate) fn explain(lookup: &FailedLookup<'_>, client: &KnownContainer) -> Option<Cause> {
@@ -37,12 +84,7 @@ fn explain_without_neighbour(
     }
     match distant {
         Some(_) if lookup.name.contains('.') && !lookup.is_denied => None,
-        Some(container) => explain_distant_container(lookup, client, container).map(|mut cause| {
-            if let Some(problem) = cluster::find_missing_host(lookup.connection, client) {
-                cause.text += &format!("; in case you mean a container of another host: {}", problem.msg);
-            }
-            cause
-        }),
+        Some(container) => explain_distant_container(lookup, client, container),
         None if lookup.short_name.contains('.') => explain_wrong_domain(lookup, client),
         None if lookup.is_known_to_host => None,
         None => explain_missing_host(lookup, client).or_else(|| explain_unknown_container(lookup, client)),
@@ -70,30 +112,34 @@ pub(crate) fn find_container<'a>(connection: &Connection<'a>, client: &KnownCont
 }
 
 pub(crate) fn is_near(client: &KnownContainer, other: &KnownContainer) -> bool {
-    client.networks_shared_with(other).next().is_some()
-        || client.project().is_some() && client.project() == other.project()
+    client.shares_network_with(other) || client.project().is_some() && client.project() == other.project()
 }
 
-/// Like [`explain_container`], but says so if the name belongs to another Compose project, which the user may not mean.
+/// Like [`explain_container`], but says so if the user may mean a container of their own Compose project, or of
+/// another host.
 fn explain_distant_container(
     lookup: &FailedLookup<'_>,
     client: &KnownContainer,
     server: &KnownContainer,
 ) -> Option<Cause> {
-    let cause = explain_container(lookup, client, server)?;
-    let Some(project) = client.project() else { return Some(cause) };
-    if server.project().is_none() || server.name.eq_ignore_ascii_case(lookup.name) {
-        return Some(cause);
+    let mut cause = explain_container(lookup, client, server)?;
+    if let Some(project) = client.project()
+        && server.project().is_some()
+        && !server.name.eq_ignore_ascii_case(lookup.name)
+    {
+        cause.text += &format!("; the project {project} has no container of that name");
+        cause.advice = cause.advice.map(|advice| format!("only if you mean {}: {advice}", server.name));
     }
-    let text = format!("{}; the project {project} has no container of that name", cause.text);
-    let advice = cause.advice.as_ref().map(|advice| format!("only if you mean {}: {advice}", server.name));
-    Some(Cause { text, advice, ..cause })
+    if let Some(problem) = cluster::find_missing_host(lookup.connection, client) {
+        cause.text += &format!("; in case you mean a container of another host: {}", problem.msg);
+    }
+    Some(cause)
 }
 
 /// Explains why `client` does not resolve the name of the container `server`. `None` if it should.
 fn explain_container(lookup: &FailedLookup<'_>, client: &KnownContainer, server: &KnownContainer) -> Option<Cause> {
     let connection = lookup.connection;
-    let connect_to = |name: &str| format!("connect to {}", format_target(name, connection.options.to.port));
+    let port = connection.options.to.port;
     let no_shared_network = Correctable::NoSharedNetwork(connection.inventory, client, server, lookup.name);
     let shared = Vec::from_iter(client.networks_shared_with(server));
     let has_dns = shared.iter().any(|network| network.has_dns);
@@ -116,18 +162,19 @@ fn explain_container(lookup: &FailedLookup<'_>, client: &KnownContainer, server:
         || client.netns_owner.is_some() && client.owner_name() == server.owner_name())
         && client.name != server.name
     {
-        ("the two containers share one network namespace".into(), connect_to("localhost"))
+        ("the two containers share one network namespace".into(), connect_to("localhost", port))
     } else if client.has_unknown_networks() || server.has_unknown_networks() || server.has_lost_netns {
         return explain_lost_netns(server);
     } else if has_dns && let Some(owner) = &server.netns_owner {
-        (format!("{server_name} has no name of its own, because it uses the network of {owner}"), connect_to(owner))
+        let reason = format!("{server_name} has no name of its own, because it uses the network of {owner}");
+        (reason, connect_to(owner, port))
     } else if has_dns {
         return explain_bypassed_resolver(lookup, client).or_else(|| explain_alias(lookup, client, server));
     } else if let Some(network) = shared.first() {
         // A new network could give the containers a way out, because podman 4 has no DNS in internal networks.
         let address =
             server.addresses.iter().find(|address| network.is_internal && network.subnet_with(**address).is_some());
-        let advice = address.map_or_else(|| no_shared_network.into(), |address| connect_to(&address.to_string()));
+        let advice = address.map_or_else(|| no_shared_network.into(), |address| connect_to(address, port));
         (format!("their network {} has no DNS for container names", network.name), advice)
     } else {
         (describe_separation(client, server), no_shared_network.into())
@@ -141,13 +188,12 @@ fn explain_host_network(lookup: &FailedLookup<'_>, client: &KnownContainer, serv
     let port = connection.options.to.port;
     let advice = if !client.uses_host_network {
         let gateway = connection.gateway_of(client)?;
-        ports::advise_host_server(connection, client, port)
-            .unwrap_or_else(|| format!("connect to {}", format_target(&gateway.to_string(), port)))
+        ports::advise_host_server(connection, client, port).unwrap_or_else(|| connect_to(gateway, port))
     } else if server.uses_host_network {
-        format!("connect to {}", format_target("localhost", port))
+        connect_to("localhost", port)
     } else if let Some(published) = server.ports.iter().find(|published| published.container_port == port) {
         let address = published.host_address.map_or("localhost".into(), |address| address.to_string());
-        format!("connect to {}", format_target(&address, published.host_port))
+        connect_to(address, published.host_port)
     } else {
         format!("start {} in {}", client.name, describe_networks(server))
     };
@@ -184,11 +230,7 @@ fn explain_remote_container(lookup: &FailedLookup<'_>, client: &KnownContainer) 
     }
 
     let advice = Correctable::OutsideOfNames(lookup.connection.inventory, client, network);
-    let reason = format!(
-        "{name} is in the network {network} on the host {host}, and {} is in {}",
-        client.name,
-        describe_networks(client)
-    );
+    let reason = format!("{name} is in the network {network} on the host {host}, and {}", describe_membership(client));
     Some(lookup.failure(reason).with_advice(advice))
 }
 
@@ -242,11 +284,43 @@ fn explain_unknown_container(lookup: &FailedLookup<'_>, client: &KnownContainer)
 /// Finds a name in the client's networks, on any host, that the user may have mistyped.
 fn find_similar_neighbour<'a>(lookup: &FailedLookup<'a>, client: &KnownContainer) -> Option<&'a str> {
     let inventory = lookup.connection.inventory;
-    let neighbours = inventory.containers.iter().filter(|other| client.networks_shared_with(other).next().is_some());
+    let neighbours = inventory.containers.iter().filter(|other| client.shares_network_with(other));
     let mut names =
         Vec::from_iter(neighbours.filter(|other| other.name != client.name).flat_map(KnownContainer::names));
     for other in inventory.cluster.containers().into_iter().filter(|other| client.is_in_overlay(other.network)) {
         names.extend(other.endpoint.names.iter().map(String::as_str));
     }
     most_similar(lookup.name, &names)
+}
+
+/// Explains that a container's queries bypass cnm's resolver, or returns `None` if they reach it.
+pub(crate) fn explain_unused_resolver(lookup: &FailedLookup<'_>, client: &KnownContainer) -> Option<Cause> {
+    explain_bypassed_resolver(lookup, client).or_else(|| {
+        let Difference { text, remedy, .. } = lookup.changed_interception.as_ref()?;
+        Some(lookup.failure(format!("cnm's setup has been changed: {text}")).with_advice(remedy))
+    })
+}
+
+/// Explains that a container queries other servers than its network's embedded one. `None` if it queries that one.
+fn explain_bypassed_resolver(lookup: &FailedLookup<'_>, client: &KnownContainer) -> Option<Cause> {
+    let first = lookup.first_server?;
+    if is_embedded(lookup.connection, client, first) {
+        return None;
+    }
+    let has_aardvark = client.engine == Engine::Podman && client.saved_results.is_empty();
+    let embedded = if has_aardvark { lookup.connection.gateway_of(client)? } else { RESOLVER_ADDRESS.into() };
+    let reason = format!("it queries {first}, and not the DNS server of {}", describe_networks(client));
+    let advice = format!("make `nameserver {embedded}` the first line of /etc/resolv.conf in {}", client.name);
+    Some(lookup.failure(reason).with_advice(advice))
+}
+
+pub(crate) fn is_embedded(connection: &Connection<'_>, client: &KnownContainer, server: IpAddr) -> bool {
+    let is_gateway = client.networks().any(|network| network.has_dns && network.subnet_with(server).is_some())
+        && connection.is_host_address(server);
+    let is_of_attachment =
+        client.saved_results.iter().any(|saved| server == attachment_address(&saved.id.tag().to_string()));
+    is_gateway
+        || is_of_attachment
+        || server == RESOLVER_ADDRESS
+        || server == ALTERNATIVE_ADDRESS && !client.saved_results.is_empty()
 }

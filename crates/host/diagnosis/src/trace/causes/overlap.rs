@@ -105,54 +105,42 @@ pub(super) const UNPROVEN_OVERLAP: &str =
 
 fn explain_covered_machine(failure: &Failure<'_>, covering: &CoveringNetwork<'_>, machine: IpAddr) -> Cause {
     let CoveringNetwork { network, subnet, hidden_route, .. } = covering;
-    let name = &network.name;
-    let advice = advise_other_subnet(failure, network, *subnet);
-    match hidden_route {
-        Some(route) => {
-            let link = failure.connection.inventory.host.links.get(&route.link).map_or("?", |link| &link.name);
-            let text = format!(
-                "the subnet {subnet} of the network {name} overlaps with {} on {link}, and takes the packets for \
-                 {machine}",
-                route.dst
-            );
-            failure.restate(text).with_advice(advice)
-        }
-        None if matches!(failure.connection.source, Source::Elsewhere { .. }) => {
-            let text =
-                format!("the subnet {subnet} of the network {name} overlaps with the client's address {machine}");
-            failure.restate(text).with_advice(advice)
-        }
-        None => {
-            let text =
-                format!("{machine} is in the subnet {subnet} of the network {name}, but no container has that address");
-            failure.restate(text).with_advice(UNPROVEN_OVERLAP)
-        }
-    }
+    let subject = format!("the subnet {subnet} of the network {}", network.name);
+    let text = if let Some(Route { dst, link, .. }) = hidden_route {
+        let link = failure.connection.inventory.host.links.get(link).map_or("?", |link| &link.name);
+        format!("{subject} overlaps with {dst} on {link}, and takes the packets for {machine}")
+    } else if matches!(failure.connection.source, Source::Elsewhere { .. }) {
+        format!("{subject} overlaps with the client's address {machine}")
+    } else {
+        let text = format!("{machine} is in {subject}, but no container has that address");
+        return failure.restate(text).with_advice(UNPROVEN_OVERLAP);
+    };
+    failure.restate(text).with_advice(advise_other_subnet(failure, network, *subnet))
 }
 
 /// Explains that the host routes the packets for a container into another subnet.
 fn explain_diverted_container(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, cause, .. } = *failure;
-    let container = if cause.is_for_reply { connection.isolated_client() } else { failure.server() };
+    let container = if cause.is_for_reply { connection.isolated_client() } else { failure.server() }?;
     // After NAT, the kernel discards a packet from 127.0.0.1 if its new route leads to another machine.
     let is_from_loopback =
         cause.kind == CauseKind::Untraced && failure.report.source.is_some_and(|source| source.is_loopback());
-    let (Some(container), true) = (container, is_from_loopback || cause.fault == Some(Fault::Diversion)) else {
+    if !is_from_loopback && cause.fault != Some(Fault::Diversion) {
         return None;
-    };
+    }
+    let host = &connection.inventory.host;
     for attachment in &container.attachments {
         for &address in attachment.addresses.iter().filter(|address| address.is_ipv6() == failure.destination.is_ipv6())
         {
             let Some(subnet) = attachment.network.subnet_with(address) else { continue };
-            let Some(route) = connection.inventory.host.routes.get(&address) else { continue };
-            let is_bridge =
-                find_bridge(&connection.inventory.host, subnet).is_some_and(|bridge| route.links == [bridge.index]);
+            let Some(route) = host.routes.get(&address) else { continue };
+            let is_bridge = find_bridge(host, subnet).is_some_and(|bridge| route.links == [bridge.index]);
             // Without a gateway address, the host would not reach the container in another subnet either.
-            let has_gateway = connection.inventory.host.addresses.iter().any(|(_, own)| subnet.contains(&own.addr()));
+            let has_gateway = host.addresses.iter().any(|(_, own)| subnet.contains(&own.addr()));
             if is_bridge || !has_gateway || route.dst.prefix_len() < MIN_ROUTE_PREFIX {
                 continue;
             }
-            let link = connection.inventory.host.links.get(&route.links[0]).map_or("?", |link| &link.name);
+            let link = host.links.get(&route.links[0]).map_or("?", |link| &link.name);
             let text = format!(
                 "the subnet {subnet} of the network {} overlaps with {} on {link}, which takes the packets for {}",
                 attachment.network.name, route.dst, container.name
@@ -167,14 +155,10 @@ fn explain_diverted_container(failure: &Failure<'_>) -> Option<Cause> {
 fn advise_other_subnet(failure: &Failure<'_>, network: &KnownNetwork, subnet: IpNet) -> String {
     let host = &failure.connection.inventory.host;
     let routed = host.main_routes.iter().map(|route| route.dst).filter(|dst| dst.prefix_len() >= MIN_ROUTE_PREFIX);
-    let used = Vec::from_iter(routed.chain(host.addresses.iter().map(|(_, address)| address.trunc())));
-    let networks = &failure.connection.inventory.networks;
-    let is_free = |candidate: &IpNet| {
-        let overlaps = |other: &IpNet| other.contains(candidate) || candidate.contains(other);
-        !used.iter().any(overlaps)
-            && !overlaps(&subnet)
-            && !networks.iter().any(|network| network.subnets.iter().any(overlaps))
-    };
+    let assigned = host.addresses.iter().map(|(_, address)| address.trunc());
+    let of_networks = failure.connection.inventory.networks.iter().flat_map(|network| network.subnets.clone());
+    let used = Vec::from_iter(routed.chain(assigned).chain(of_networks).chain([subnet]));
+    let is_free = |candidate: &IpNet| !used.iter().any(|other| other.contains(candidate) || candidate.contains(other));
     // A VPN may claim a whole private range, so offer parts of all three.
     let starts = (200..=250).flat_map(|number| [[10, number, 0, 0], [192, 168, number, 0], [172, 31, number, 0]]);
     let mut candidates = starts.map(|start| IpNet::new_assert(Ipv4Addr::from(start).into(), 24));

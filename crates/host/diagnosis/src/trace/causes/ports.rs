@@ -2,11 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use itertools::Itertools;
 use packet_trace::{Cause, CauseKind, Listener, Protocol};
 use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS};
 use system::message::short_list;
 
-use super::{Failure, explain_lost_netns, format_target};
+use super::{Failure, connect_to, explain_lost_netns};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{KnownContainer, PublishedPort, State};
 use crate::trace::remedy::{self, Correctable};
@@ -20,7 +21,7 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let (Some(server), CauseKind::Server) = (failure.server(), failure.cause.kind) else { return None };
     let port = delivery.destination.port();
     // If a socket has the port, the packet trace has already said what is wrong with it.
-    let has_socket = server.listeners(protocol).iter().any(|listener| listener.address.port() == port);
+    let has_socket = server.netns_facts().sockets.on_port(port, protocol).next().is_some();
     if protocol == Protocol::Icmp || has_socket {
         return None;
     }
@@ -30,21 +31,15 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         return Some(explain_localhost(failure, server));
     }
     if is_direct && server.uses_pasta && failure.report.source == Some(failure.destination.ip()) {
-        let text = format!(
-            "pasta gives {} the host's address, so {} is the container itself",
-            server.name,
-            failure.destination.ip()
-        );
+        let address = failure.destination.ip();
+        let text = format!("pasta gives {} the host's address, so {address} is the container itself", server.name);
         return Some(failure.restate(text).with_advice(format!("connect to host.containers.internal:{port}")));
     }
     if let Some(cause) = explain_missing_member(failure, server, port) {
         return Some(cause);
     }
 
-    let is_used = |published: &&PublishedPort| {
-        (published.host_port, published.protocol) == (failure.destination.port(), protocol)
-    };
-    let published = server.ports.iter().find(is_used).copied();
+    let published = server.ports_from(failure.destination.port(), protocol).next();
     let missing = MissingServer { failure, server, port, protocol };
     Some(match published {
         Some(published) if is_direct && list_open_ports(server, protocol).contains(&published.container_port) => {
@@ -95,7 +90,7 @@ impl MissingServer<'_> {
              {container_port}",
             server.name
         );
-        failure.restate(text).with_advice(format!("connect to {}", self.target(container_port)))
+        failure.restate(text).with_advice(self.connect_to(container_port))
     }
 
     /// Explains an address that the user may take for a neighbour's, which has the port. Addresses change at a restart.
@@ -105,8 +100,8 @@ impl MissingServer<'_> {
         let address = connection.options.to.name.parse::<IpAddr>().ok()?;
         let network = &server.attachment_with(address)?.network;
         let mut others = connection.inventory.netns_owners().filter(|other| other.is_in(network));
-        let is_client = |other: &KnownContainer| connection.client.is_some_and(|client| client.inode == other.inode);
-        let other = others.find(|other| !is_client(other) && list_open_ports(other, protocol).contains(&port))?;
+        let other =
+            others.find(|other| !connection.is_client(other) && list_open_ports(other, protocol).contains(&port))?;
 
         let text =
             format!("{}, which has the address {address}; {} listens on that port", failure.cause.text, other.name);
@@ -130,7 +125,7 @@ impl MissingServer<'_> {
             let advice = match published {
                 Some(published) => remedy::publish(server, PublishedPort { protocol: other_protocol, ..published })
                     .map(|publish| format!("{publish}, and connect with {}", upper_case(other_protocol))),
-                None => Some(format!("connect to {}/{other_protocol}", self.target(port))),
+                None => Some(format!("{}/{other_protocol}", self.connect_to(port))),
             };
             return Cause { advice, ..failure.restate(format!("{text}; {name} listens on {port}/{other_protocol}")) };
         }
@@ -146,15 +141,15 @@ impl MissingServer<'_> {
             (&[container_port], Some(published)) => {
                 remedy::publish(server, PublishedPort { container_port, ..published })
             }
-            (&[port], None) => Some(format!("connect to {}", self.target(port))),
+            (&[port], None) => Some(self.connect_to(port)),
             _ => None,
         };
         Cause { advice, ..failure.restate(format!("{text}; {name} listens on {}", short_list(&ports, MAX_LISTED))) }
     }
 
-    /// Returns the user's destination with another port.
-    fn target(&self, port: u16) -> String {
-        format_target(&self.failure.connection.options.to.name, port)
+    /// Advises the user's destination with another port.
+    fn connect_to(&self, port: u16) -> String {
+        connect_to(&self.failure.connection.options.to.name, port)
     }
 }
 
@@ -173,16 +168,14 @@ pub(crate) fn explain_localhost(failure: &Failure<'_>, owner: &KnownContainer) -
     // Each server with the port at its own address.
     let mut servers = Vec::new();
     for container in connection.inventory.netns_owners().filter(|container| container.inode != client.inode) {
-        let is_published = |published: &&PublishedPort| (published.host_port, published.protocol) == (port, protocol);
-        match container.ports.iter().find(is_published) {
+        match container.ports_from(port, protocol).next() {
             Some(published) => servers.push((container, published.container_port)),
             None if list_open_ports(container, protocol).contains(&port) => servers.push((container, port)),
             None => {}
         }
     }
-    let is_neighbour = |container: &KnownContainer| client.networks_shared_with(container).next().is_some();
-    if servers.iter().any(|(container, _)| is_neighbour(container)) {
-        servers.retain(|(container, _)| is_neighbour(container));
+    if servers.iter().any(|(container, _)| client.shares_network_with(container)) {
+        servers.retain(|(container, _)| client.shares_network_with(container));
     } else if let Some(cause) = explain_missing_member(failure, owner, port) {
         return cause;
     } else if let Some(advice) = advise_host_server(connection, client, port) {
@@ -203,16 +196,11 @@ pub(crate) fn explain_localhost(failure: &Failure<'_>, owner: &KnownContainer) -
 /// Advises how a container reaches the host's own server on `port`. `None` if there is none.
 pub(super) fn advise_host_server(connection: &Connection<'_>, client: &KnownContainer, port: u16) -> Option<String> {
     // The engines hold a socket for each published port.
-    if connection
-        .inventory
-        .netns_owners()
-        .flat_map(|container| &container.ports)
-        .any(|published| published.host_port == port)
-    {
+    let mut published_ports = connection.inventory.netns_owners().flat_map(|container| &container.ports);
+    if published_ports.any(|published| published.host_port == port) {
         return None;
     }
-    let mut listeners = connection.inventory.host.sockets.of(connection.options.to.protocol).to_vec();
-    listeners.retain(|listener| listener.address.port() == port);
+    let listeners = Vec::from_iter(connection.inventory.host.sockets.on_port(port, connection.options.to.protocol));
     listeners.first()?;
 
     let address = SocketAddr::new(connection.gateway_of(client)?, port);
@@ -231,7 +219,7 @@ pub(super) fn advise_container(
 ) -> String {
     let shares_dns = client.networks_shared_with(server).any(|network| network.has_dns);
     let name = if shares_dns { server.names().next().unwrap_or(&server.name) } else { &server.name };
-    let advice = format!("connect to {}", format_target(name, port));
+    let advice = connect_to(name, port);
     if shares_dns {
         return advice;
     }
@@ -244,11 +232,8 @@ pub(super) fn list_open_ports(container: &KnownContainer, protocol: Protocol) ->
         let address = listener.address.ip();
         !address.is_loopback() && address != RESOLVER_ADDRESS && address != ALTERNATIVE_ADDRESS
     };
-    let mut ports =
-        Vec::from_iter(container.listeners(protocol).iter().filter(is_open).map(|listener| listener.address.port()));
-    ports.sort_unstable();
-    ports.dedup();
-    ports
+    let listeners = container.netns_facts().sockets.of(protocol).iter().filter(is_open);
+    listeners.map(|listener| listener.address.port()).sorted().dedup().collect()
 }
 
 pub(super) fn upper_case(protocol: Protocol) -> String {

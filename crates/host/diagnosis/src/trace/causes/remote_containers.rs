@@ -7,7 +7,7 @@ use packet_trace::{Cause, CauseKind, Fault, Protocol, Source};
 use system::message::{quote, short_list};
 
 use super::ports::MAX_LISTED;
-use super::{Failure, describe_networks, format_target, isolation};
+use super::{Failure, connect_to, describe_membership, isolation};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::KnownContainer;
 use crate::trace::remedy::Correctable;
@@ -17,17 +17,14 @@ pub(crate) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, destination, cause, .. } = *failure;
     let inventory = connection.inventory;
     let address = destination.ip();
-    if failure.server().is_some()
-        || connection.is_host_address(address)
-        || matches!(connection.source, Source::Elsewhere { .. })
-    {
+    let is_imitated = matches!(connection.source, Source::Elsewhere { .. });
+    if failure.server().is_some() || connection.is_host_address(address) || is_imitated {
         return None;
     }
     let facts = &*inventory.cluster;
     let overlay = facts.overlay_with(address).filter(|overlay| overlay.uses_agent)?;
-    let host = facts
-        .host_with(address)
-        .or_else(|| facts.hosts().find(|host| host.tunnel_addresses.contains_key(&overlay.vni)))?;
+    let member = facts.hosts().find(|host| host.tunnel_addresses.contains_key(&overlay.vni));
+    let host = facts.host_with(address).or(member)?;
     let is_separated = !facts.is_joined(overlay)
         || cause.kind == CauseKind::Option
         || cause.fault == Some(Fault::MissingRoute)
@@ -35,12 +32,8 @@ pub(crate) fn explain(failure: &Failure<'_>) -> Option<Cause> {
 
     let network = &overlay.name;
     let server = facts.container_at(address);
-    let subject = match server {
-        Some(server) => format!(
-            "{address} is the address of {} in the network {network} on the host {}",
-            server.endpoint.short_name(),
-            host.name
-        ),
+    let subject = match server.map(|server| server.endpoint.short_name()) {
+        Some(name) => format!("{address} is the address of {name} in the network {network} on the host {}", host.name),
         None => format!("{address} is in the network {network} of the host {}", host.name),
     };
     let Some(client) = connection.isolated_client() else {
@@ -48,7 +41,7 @@ pub(crate) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         let advice = format!("publish the port, and connect to {}", host.address.ip());
         return (!facts.is_joined(overlay)).then(|| Cause { kind: CauseKind::Routing, ..cause.with_advice(advice) });
     };
-    if client.is_in_overlay(network) || client.has_unknown_networks() {
+    if !is_separated || client.is_in_overlay(network) || client.has_unknown_networks() {
         return None;
     }
 
@@ -58,7 +51,7 @@ pub(crate) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let advice = match server {
         Some(server) => {
             match neighbours.iter().find(|other| other.endpoint.names.first() == server.endpoint.names.first()) {
-                Some(same) => format!("connect to {}", format_target(same.endpoint.short_name(), destination.port())),
+                Some(same) => connect_to(same.endpoint.short_name(), destination.port()),
                 None => join,
             }
         }
@@ -68,14 +61,10 @@ pub(crate) fn explain(failure: &Failure<'_>) -> Option<Cause> {
             format!("if you mean {names}, connect to the name; otherwise: {join}")
         }
     };
-    let text = format!("{subject}, and {} is in {}", client.name, describe_networks(client));
-    match cause.kind {
-        CauseKind::Unknown | CauseKind::Refused if is_separated => {
-            Some(Cause { kind: CauseKind::Routing, ..failure.restate(text).with_advice(advice) })
-        }
-        _ if is_separated => Some(failure.restate(text).with_advice(advice)),
-        _ => None,
-    }
+    let text = format!("{subject}, and {}", describe_membership(client));
+    let kind =
+        if matches!(cause.kind, CauseKind::Unknown | CauseKind::Refused) { CauseKind::Routing } else { cause.kind };
+    Some(Cause { kind, ..failure.restate(text).with_advice(advice) })
 }
 
 /// Explains that the container at `address` is paused, although its host's kernel has answered the probe.

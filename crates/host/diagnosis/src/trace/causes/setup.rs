@@ -6,6 +6,9 @@ use super::Failure;
 use crate::trace::inventory::{Engine, KnownContainer, State};
 use crate::trace::remedy::Correctable;
 
+const RESTART_DOCKER: &str =
+    "restart Docker, which restores its rules unless /etc/docker/daemon.json has \"iptables\": false";
+
 pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { report, cause, .. } = *failure;
     let explanations = [explain_missing_masquerading, explain_flushed_docker, explain_reloaded_firewalld];
@@ -94,10 +97,7 @@ pub(super) fn explain_missing_rule(failure: &Failure<'_>, container: &KnownConta
         return Cause { detail: Some(difference.text.clone()), ..cause }.with_advice(&difference.remedy);
     }
     let advice = match container.engine {
-        Engine::Docker => Some(
-            "restart Docker, which restores its rules unless /etc/docker/daemon.json has \"iptables\": false"
-                .to_owned(),
-        ),
+        Engine::Docker => Some(RESTART_DOCKER.to_owned()),
         // podman reloads only the networks of a container that runs.
         Engine::Podman if container.state == State::Paused => Some(Correctable::Paused(container).into()),
         Engine::Podman if container.saved_results.is_empty() => Some(reload(container)),

@@ -15,7 +15,7 @@ use resolver_client::{ALTERNATIVE_ADDRESS, OwnServers, RESOLVER_ADDRESS, ResolvC
 
 use crate::trace::aardvark;
 use crate::trace::causes::allow_lists;
-use crate::trace::causes::resolvers::is_embedded;
+use crate::trace::causes::names::is_embedded;
 use crate::trace::connection::{Connection, TraceOptions};
 use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork};
 use crate::trace::prober::Prober;
@@ -112,8 +112,9 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     let is_in_network = |address: &IpAddr| client.networks().any(|network| network.subnet_with(*address).is_some());
     let reaches_upstream =
         if is_embedded { servers.any(is_in_network) } else { is_in_network(&server) || answer.is_final() };
-    if !reaches_upstream && let Some(cause) = explain_internal_network(lookup.prober, client) {
-        return Ok(cause);
+    if !reaches_upstream && let Some(network) = client.internal_network() {
+        let reason = format!("the network {} is internal, so only its containers' names resolve", network.name);
+        return Ok(lookup.failure(reason).with_advice(Correctable::NoWayOut(lookup.prober.inventory, client)));
     }
     let lists = Vec::from_iter(client.networks().filter_map(KnownNetwork::allow_to));
     if is_embedded
@@ -129,14 +130,6 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
         return Ok(explain_upstream(lookup, &upstream, &Outcome::of(lookup, &upstream, answer.clone())?));
     }
     explain_forwarding(lookup, client, server, plain)
-}
-
-/// Explains that a client gets no response from upstream servers, if all its networks are internal.
-pub(super) fn explain_internal_network(connection: &Connection<'_>, client: &KnownContainer) -> Option<Cause> {
-    let network = client.internal_network()?;
-    let advice = Correctable::NoWayOut(connection.inventory, client);
-    let reason = format!("the network {} is internal, so only its containers' names resolve", network.name);
-    Some(connection.name_failure(reason).with_advice(advice))
 }
 
 /// Explains why an embedded `server` that works has not resolved the name. `plain` says only what it has answered.
@@ -165,10 +158,9 @@ fn explain_forwarding(
     if let Some((upstream, outcome)) = first_failure {
         return Ok(explain_upstream(lookup, &upstream, &outcome));
     }
-    let advice = if client.engine == Engine::Cnm {
-        "try again".into()
-    } else {
-        String::from(Correctable::OutdatedStart(client))
+    let advice = match client.engine {
+        Engine::Cnm => "try again".to_owned(),
+        _ => Correctable::OutdatedStart(client).into(),
     };
     let cause = lookup.failure("its DNS server has no upstream server");
     Ok(cause.with_advice(format!("put a `nameserver` into the host's /etc/resolv.conf, then: {advice}")))
@@ -198,10 +190,8 @@ fn explain_embedded_server(
         return Ok(Some(wrap(lookup, &format!("queries to its DNS server {server} are lost"), loss)));
     }
     let cause = lookup.failure(format!("its DNS server {server} is not running"));
-    Ok(Some(match lookup.prober.find_difference(client) {
-        Some(difference) => cause.with_advice(difference.remedy),
-        None => cause.with_advice(Correctable::OutdatedStart(client)),
-    }))
+    let repair = lookup.prober.find_difference(client).map(|difference| difference.remedy);
+    Ok(Some(cause.with_advice(repair.unwrap_or_else(|| Correctable::OutdatedStart(client).into()))))
 }
 
 /// Lists the upstream servers that the embedded `server` uses for a container.
@@ -209,8 +199,8 @@ fn list_upstreams(lookup: &Lookup<'_>, client: &KnownContainer, server: IpAddr) 
     let upstream = |address, is_queried_by_host, chosen_by| Upstream { address, is_queried_by_host, chosen_by };
     let is_docker = client.engine == Engine::Docker && server == RESOLVER_ADDRESS;
     // Docker queries cnm's resolver if the container has the option for it.
-    let uses_cnm = client.dns_servers.contains(&ALTERNATIVE_ADDRESS.into()) && !client.saved_results.is_empty()
-        || !is_docker && !client.saved_results.is_empty();
+    let uses_cnm =
+        !client.saved_results.is_empty() && (!is_docker || client.dns_servers.contains(&ALTERNATIVE_ADDRESS.into()));
     let read_own_servers = |saved: &SavedResult| OwnServers::read(&saved.id.tag().to_string()).ok().flatten();
     if let Some(OwnServers::Known(servers) | OwnServers::Pending(servers)) =
         client.saved_results.iter().find_map(read_own_servers)
@@ -229,10 +219,9 @@ fn list_upstreams(lookup: &Lookup<'_>, client: &KnownContainer, server: IpAddr) 
         return servers;
     }
 
-    if let Some(network) = client
-        .networks()
-        .find(|network| network.is_internal == client.internal_network().is_some() && !network.dns_servers.is_empty())
-    {
+    let is_internal = client.internal_network().is_some();
+    let mut networks = client.networks().filter(|network| network.is_internal == is_internal);
+    if let Some(network) = networks.find(|network| !network.dns_servers.is_empty()) {
         let of_network = |address: &IpAddr| {
             let is_queried_by_host = !uses_cnm || lookup.prober.is_host_address(*address);
             upstream(*address, is_queried_by_host, Setting::Network(network.name.clone()))
@@ -268,11 +257,10 @@ struct Outcome {
 impl Outcome {
     /// Traces the way to the server if the `answer` is missing.
     fn of(lookup: &Lookup<'_>, upstream: &Upstream, answer: Answer) -> Result<Self, Error> {
-        if !matches!(answer, Answer::NoResponse(_)) {
-            return Ok(Self { answer, loss: None });
-        }
         let source = if upstream.is_queried_by_host { &Source::Host(None) } else { &lookup.prober.source };
-        Ok(Self { answer, loss: trace_query(lookup, source, upstream.address)? })
+        let is_missing = matches!(answer, Answer::NoResponse(_));
+        let loss = if is_missing { trace_query(lookup, source, upstream.address)? } else { None };
+        Ok(Self { answer, loss })
     }
 }
 

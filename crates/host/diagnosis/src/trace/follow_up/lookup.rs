@@ -9,9 +9,8 @@ use resolver_client::ALTERNATIVE_ADDRESS;
 
 use super::dns_servers::{self, Lookup, USUAL_WAIT};
 use super::virtual_address;
-use crate::trace::causes::describe_networks;
-use crate::trace::causes::names::{self, explain_missing_host, is_near};
-use crate::trace::causes::resolvers::{FailedLookup, explain_unused_resolver};
+use crate::trace::causes::names::{self, FailedLookup, explain_missing_host, explain_unused_resolver, is_near};
+use crate::trace::causes::{describe_membership, describe_networks};
 use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork};
 use crate::trace::prober::Prober;
 use crate::trace::remedy::Correctable;
@@ -26,18 +25,12 @@ pub(crate) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     }
 }
 
-/// Returns the facts about a lookup that need no query.
-fn record_name<'a>(prober: &'a Prober<'a>) -> Result<FailedLookup<'a>, Error> {
-    let mut facts = FailedLookup::without_queries(prober);
-    let networks = prober.client.into_iter().flat_map(KnownContainer::networks);
+fn record<'a>(lookup: &Lookup<'a>, answer: &Answer) -> Result<FailedLookup<'a>, Error> {
+    let mut facts = FailedLookup::without_queries(lookup.prober);
+    let networks = lookup.prober.client.into_iter().flat_map(KnownContainer::networks);
     for overlay in networks.filter(|network| network.driver == "overlay") {
         facts.short_name = service::strip_domain(&facts.short_name, &overlay.name)?;
     }
-    Ok(facts)
-}
-
-fn record<'a>(lookup: &Lookup<'a>, answer: &Answer) -> Result<FailedLookup<'a>, Error> {
-    let mut facts = record_name(lookup.prober)?;
     facts.first_server = lookup.resolver.servers().first().copied();
     let (Some(client), Some(server)) = (lookup.prober.client, facts.first_server) else { return Ok(facts) };
 
@@ -73,8 +66,7 @@ fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_>) -> Resul
         if client.networks().any(|network| network.name == traced.network) {
             return Ok(explain_unused_resolver(lookup, client));
         }
-        let reason =
-            format!("it is the name of {}, and {} is in {}", traced.describe(), client.name, describe_networks(client));
+        let reason = format!("it is the name of {}, and {}", traced.describe(), describe_membership(client));
         let advice = Correctable::OutsideOfNames(prober.inventory, client, &traced.network);
         return Ok(Some(lookup.failure(reason).with_advice(advice)));
     }

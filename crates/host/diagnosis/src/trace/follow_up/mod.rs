@@ -51,7 +51,7 @@ fn find_offload_hint(prober: &Prober<'_>, report: &Report) -> Result<Option<Stri
         return Ok(None);
     }
     let ping = prober.probe_with(&prober.source, (destination.ip(), 0).into(), Protocol::Icmp, Translator::Host)?;
-    let uplink = prober.host.route_to(peer)?.and_then(|route| prober.host.links.get(&route.links[0]));
+    let uplink = prober.host.link_towards(peer)?;
     let (None, Some(uplink)) = (ping.cause, uplink) else { return Ok(None) };
     Ok(Some(format!(
         "a ping passes the tunnel; unless the other host drops TCP, try without checksum offload on both hosts: ethtool \

@@ -63,11 +63,8 @@ pub(super) fn examine_receiver(prober: &Prober<'_>, destination: SocketAddr, rep
         || is_redirected && TRANSPARENT_PROXIES.contains(&program.as_str())
     {
         unknown(format!("the proxy {program} has accepted the connection, and cnm cannot follow it further"))
-    } else if let (Some(publisher), None) = (publisher, &process) {
-        unknown(format!(
-            "a socket of the host has accepted the connection, which may be a proxy for {}",
-            publisher.name
-        ))
+    } else if let (Some(KnownContainer { name, .. }), None) = (publisher, &process) {
+        unknown(format!("a socket of the host has accepted the connection, which may be a proxy for {name}"))
     } else {
         process.and_then(|process| explain_frozen_server(prober, &process))
     };

@@ -9,7 +9,7 @@ use system::message::short_list;
 
 use crate::services::Replica;
 use crate::trace::causes::ports::MAX_LISTED;
-use crate::trace::causes::{cluster, describe_networks, format_target, readiness};
+use crate::trace::causes::{cluster, connect_to, describe_membership, format_target, readiness};
 use crate::trace::inventory::{KnownContainer, State};
 use crate::trace::prober::Prober;
 use crate::trace::remedy::Correctable;
@@ -40,9 +40,8 @@ pub(crate) fn probe(prober: &Prober<'_>, traced: &TracedService, address: IpAddr
         }
     }
 
-    report
-        .steps
-        .insert(0, Step::new(StepKind::Name, format!("{address} is the virtual address of {}", traced.describe())));
+    let text = format!("{address} is the virtual address of {}", traced.describe());
+    report.steps.insert(0, Step::new(StepKind::Name, text));
     Ok(report)
 }
 
@@ -70,7 +69,8 @@ fn explain_translation(
     if target.is_none() && traced.used_replicas(family).next().is_none() {
         let family = if family.is_v6() { "IPv6" } else { "IPv4" };
         let text = format!("{} has no replica that gets connections and has an {family} address", traced.describe());
-        return Ok(Some(restate(CauseKind::Server, text).with_advice(connect_to_name(prober, traced))));
+        let advice = connect_to(virtual_name(service), prober.options.to.port);
+        return Ok(Some(restate(CauseKind::Server, text).with_advice(advice)));
     }
 
     let has_route = client.open()?.route_to(address)?.is_some_and(|route| route.gateway.is_none());
@@ -125,14 +125,10 @@ fn probe_other_replicas(
         if report.cause.as_ref().is_some_and(|cause| working.is_some() || !cause.is_at_server()) {
             break;
         }
-        if count >= MAX_PROBED_REPLICAS {
-            skipped.push((replica, address));
-            continue;
-        }
         // A UDP server on another host need not answer, so only a known fault of the path counts.
-        if !replica.is_local
-            && prober.options.to.protocol == Protocol::Udp
-            && cluster::explain_path(&prober.inventory.cluster, address).is_none()
+        let is_remote_udp = !replica.is_local && prober.options.to.protocol == Protocol::Udp;
+        if count >= MAX_PROBED_REPLICAS
+            || is_remote_udp && cluster::explain_path(&prober.inventory.cluster, address).is_none()
         {
             skipped.push((replica, address));
             continue;
@@ -185,27 +181,21 @@ pub(crate) fn explain_unresolved(prober: &Prober<'_>, traced: &TracedService) ->
             .with_advice("if the client is a container, run the trace on its host");
     }
     let Some(client) = prober.isolated_client() else {
-        let cause =
-            Cause::new(CauseKind::Routing, format!("{subject}, which works only in containers, not on the host"));
+        let text = format!("{subject}, which works only in containers, not on the host");
         let replicas = Family::BOTH.into_iter().flat_map(|family| traced.used_replicas(family));
-        let Some((_, address)) = replicas.min_by_key(|(replica, _)| !replica.is_local) else { return cause };
-        return cause
-            .with_advice(format!("connect to {}", format_target(&address.to_string(), prober.options.to.port)));
+        let nearest = replicas.min_by_key(|(replica, _)| !replica.is_local);
+        let advice = nearest.map(|(_, address)| connect_to(address, prober.options.to.port));
+        return Cause { advice, ..Cause::new(CauseKind::Routing, text) };
     };
 
-    let connect = connect_to_name(prober, traced);
+    let connect = connect_to(virtual_name(&traced.service.name), prober.options.to.port);
     if client.networks().any(|network| network.name == traced.network) {
         let text = format!("{subject}, but {} has never resolved it, and so has no rule for it", client.name);
         return Cause::new(CauseKind::Routing, text).with_advice(connect);
     }
-    let text = format!("{subject}, and {} is in {}", client.name, describe_networks(client));
+    let text = format!("{subject}, and {}", describe_membership(client));
     Cause::new(CauseKind::Routing, text)
         .with_advice(Correctable::OutsideOfNames(prober.inventory, client, &traced.network).remedy().and_then(&connect))
-}
-
-fn connect_to_name(prober: &Prober<'_>, traced: &TracedService) -> String {
-    let name = virtual_name(&traced.service.name);
-    format!("connect to {}", format_target(&name, prober.options.to.port))
 }
 
 /// Advises how the service `name` gets a replica in a `network` of the client.
@@ -223,5 +213,5 @@ pub(super) fn find_stopped_replica<'a>(
     name: &str,
 ) -> Option<&'a KnownContainer> {
     let mut stopped = prober.inventory.containers.iter().filter(|container| container.state == State::Stopped);
-    stopped.find(|container| container.is_called(name) && client.networks_shared_with(container).next().is_some())
+    stopped.find(|container| container.is_called(name) && client.shares_network_with(container))
 }

@@ -20,6 +20,10 @@ impl Sockets {
         Self([Protocol::Tcp, Protocol::Udp].map(|protocol| (protocol, namespace.listeners(protocol))).into())
     }
 
+    pub(crate) fn on_port(&self, port: u16, protocol: Protocol) -> impl Iterator<Item = &Listener> {
+        self.of(protocol).iter().filter(move |listener| listener.address.port() == port)
+    }
+
     pub(crate) fn of(&self, protocol: Protocol) -> &[Listener] {
         self.0.get(&protocol).map_or(&[], Vec::as_slice)
     }

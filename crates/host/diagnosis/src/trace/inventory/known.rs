@@ -12,7 +12,7 @@ use engine_client::owner::Engine;
 use ipnet::IpNet;
 use model::AllowList;
 use model::keys::firewall::ALLOW_TO;
-use packet_trace::{Container, Listener, Namespace, Protocol};
+use packet_trace::{Container, Namespace, Protocol};
 
 use super::host::Sockets;
 
@@ -216,15 +216,9 @@ impl KnownContainer {
         self.netns_facts.get_or_init(|| {
             let Ok(namespace) = self.open() else { return NetnsFacts::default() };
             let parent_of = |&address: &IpAddr| Some((address, namespace.link_with(address)?.parent));
-            NetnsFacts {
-                sockets: Sockets::read(&namespace),
-                parents: self.addresses.iter().filter_map(parent_of).collect(),
-            }
+            let parents = self.addresses.iter().filter_map(parent_of).collect();
+            NetnsFacts { sockets: Sockets::read(&namespace), parents }
         })
-    }
-
-    pub(crate) fn listeners(&self, protocol: Protocol) -> &[Listener] {
-        self.netns_facts().sockets.of(protocol)
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -254,6 +248,20 @@ impl KnownContainer {
 
     pub(crate) fn networks_shared_with<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a KnownNetwork> {
         self.networks().filter(|network| other.is_in(network))
+    }
+
+    pub(crate) fn shares_network_with(&self, other: &Self) -> bool {
+        self.networks_shared_with(other).next().is_some()
+    }
+
+    /// Returns the container's published ports that have this port on the host.
+    pub(crate) fn ports_from(&self, host_port: u16, protocol: Protocol) -> impl Iterator<Item = PublishedPort> {
+        self.ports.iter().copied().filter(move |port| (port.host_port, port.protocol) == (host_port, protocol))
+    }
+
+    /// Returns the published ports that lead to this port of the container.
+    pub(crate) fn ports_to(&self, own_port: u16, protocol: Protocol) -> impl Iterator<Item = PublishedPort> {
+        self.ports.iter().copied().filter(move |port| (port.container_port, port.protocol) == (own_port, protocol))
     }
 
     pub(crate) fn attachment_with(&self, address: IpAddr) -> Option<&Attachment> {

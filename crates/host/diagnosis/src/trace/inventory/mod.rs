@@ -21,13 +21,13 @@ use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::id::is_prefix_of;
+pub(super) use engine_client::owner::Engine;
 use engine_client::podman::internals::Conmons;
+use itertools::Itertools;
 use linux::named_netns;
 use networks::store::results;
 use networks::store::snapshot::HostSnapshot;
 use packet_trace::Namespace;
-
-pub(super) use engine_client::owner::Engine;
 
 use self::cluster::ClusterFacts;
 use self::host::HostFacts;
@@ -286,14 +286,12 @@ impl Inventory {
             replicas.retain(|(_, container)| container.state != State::Stopped);
         }
 
-        replicas.sort_by_key(|(full_name, _)| full_name.clone());
-        replicas.dedup_by_key(|(full_name, _)| full_name.clone());
-        if replicas.len() > 1 {
-            let names = Vec::from_iter(replicas.into_iter().map(|(full_name, _)| full_name));
+        let names = Vec::from_iter(replicas.iter().map(|(full_name, _)| full_name).sorted().dedup());
+        if names.len() > 1 {
             return Err(Error::config(format!("several Compose projects have a service {argument}"))
-                .with_details(format!("write one of these: {}", names.join(", "))));
+                .with_details(format!("write one of these: {}", names.iter().join(", "))));
         }
-        Ok(replicas.pop().map(|(_, container)| container))
+        Ok(replicas.first().map(|(_, container)| *container))
     }
 }
 

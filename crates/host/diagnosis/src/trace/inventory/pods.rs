@@ -12,17 +12,7 @@ const KUBERNETES_PROGRAM: &str = "cnm-kubernetes";
 pub(crate) struct PodNode {
     pub(crate) name: String,
     /// The namespace and the name of cnm's pod on that node, if it has one.
-    cnm_pod: Option<(String, String)>,
-}
-
-impl PodNode {
-    /// Returns the command that runs a `command` of cnm in cnm's pod on this node.
-    pub(crate) fn command(&self, command: &str) -> String {
-        match &self.cnm_pod {
-            Some((namespace, pod)) => format!("kubectl --namespace {namespace} exec {pod} -- {command}"),
-            None => command.to_owned(),
-        }
-    }
+    pub(crate) cnm_pod: Option<(String, String)>,
 }
 
 /// Finds the node of a pod, given as `NAMESPACE/NAME` or by its first address. `None` outside of cnm's pod, or if the

@@ -41,10 +41,8 @@ pub(super) fn share_network(
         return join(inventory, server, network, alias);
     }
 
-    let (Some(engine), true) = (
-        client.engine.command(),
-        client.engine == server.engine && can_be_connected(client) && can_be_connected(server),
-    ) else {
+    let can_connect_both = client.engine == server.engine && can_be_connected(client) && can_be_connected(server);
+    let (Some(engine), true) = (client.engine.command(), can_connect_both) else {
         return Remedy::Advice(format!("start {} and {} in one network that has DNS", client.name, server.name));
     };
     let network = unused_name(inventory, &format!("{}-{}", client.owner_name(), server.owner_name()));

@@ -4,7 +4,6 @@
 
 mod membership;
 
-use std::fmt;
 use std::net::Ipv6Addr;
 
 use system::message::quote;
@@ -80,6 +79,7 @@ impl From<Correctable<'_>> for String {
 }
 
 /// The steps that make a connection work.
+#[derive(derive_more::Display)]
 pub(crate) enum Remedy {
     /// A shell command.
     Command(String),
@@ -94,13 +94,6 @@ impl Remedy {
             Self::Command(command) => format!("run `{command}`, and {advice}"),
             Self::Advice(first) => format!("{first}, and {advice}"),
         }
-    }
-}
-
-impl fmt::Display for Remedy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Command(text) | Self::Advice(text)) = self;
-        f.write_str(text)
     }
 }
 
@@ -203,15 +196,13 @@ pub(super) fn publish(container: &KnownContainer, port: PublishedPort) -> Option
             "give `{port}` or `--service-ports` to `compose run`, which publishes no ports by itself"
         ));
     }
-    let conflicts = |old: &&PublishedPort| {
-        (old.host_port, old.protocol) == (port.host_port, port.protocol)
-            && port.host_address.is_none_or(|address| old.is_at(address))
-    };
+    let mut same_port = container.ports_from(port.host_port, port.protocol);
+    let conflicting = same_port.find(|old| port.host_address.is_none_or(|address| old.is_at(address)));
     let mut advice = with_option(container, &port.to_string());
     if container.internal_network().is_some() {
         advice += ", and with a network that is not internal";
     }
-    Some(match container.ports.iter().find(conflicts) {
+    Some(match conflicting {
         Some(old) => format!("{advice}, instead of `{old}`"),
         None => advice,
     })

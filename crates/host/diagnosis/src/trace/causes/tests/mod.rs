@@ -16,7 +16,7 @@ use nf_tables::wire::{Table, TableFamily};
 use packet_trace::tracer::{Headers, HookPoint};
 use packet_trace::{Cause, CauseKind, Departure, DroppingRule, Fault, Listener, Protocol, Report};
 
-use super::resolvers::FailedLookup;
+use super::names::FailedLookup;
 use super::{Failure, LossFacts};
 use crate::trace::connection::{Connection, TraceOptions};
 use crate::trace::inventory::host::HostRoute;
