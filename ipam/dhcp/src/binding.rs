@@ -6,7 +6,9 @@ use cni_protocol::{AddResult, Dns, Ip, Route};
 use ipnet::{IpNet, Ipv4Net};
 use model::is_domain_name;
 use nix::libc::RT_SCOPE_LINK;
+use serde::{Deserialize, Serialize};
 
+use crate::formats::hex_options;
 use crate::message::{
     CLASSLESS_ROUTES, DOMAIN_NAME, LEASE_TIME, NAME_SERVERS, Options, REBINDING_TIME, RENEWAL_TIME, ROUTERS,
     STATIC_ROUTES, SUBNET_MASK, addresses,
@@ -19,9 +21,10 @@ const MIN_RENEWAL: i64 = 2;
 
 /// A leased IPv4 address, together with the DHCP options that the server has sent with it. RFC 2131 calls this a
 /// binding.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Binding {
     pub(crate) address: Ipv4Addr,
+    #[serde(rename = "received", with = "hex_options")]
     pub(crate) options: Options,
 }
 

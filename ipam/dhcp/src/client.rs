@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 use linux::PacketSocket;
 use model::Mac;
+use serde::{Deserialize, Serialize};
 
 use crate::binding::Binding;
 use crate::clock::now;
+use crate::formats::mac_string;
 use crate::message::{ClientMessage, Kind, Options, REQUESTED_ADDRESS, SERVER_ID, ServerMessage};
 
 const BROADCAST: Mac = Mac([0xff; 6]);
@@ -33,10 +35,12 @@ pub(crate) struct Timeouts {
 }
 
 /// The addresses of a DHCP server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Server {
+    #[serde(rename = "server")]
     pub(crate) ip: Ipv4Addr,
     /// The destination MAC address of packets for the server. It may belong to a relay.
+    #[serde(rename = "serverMac", with = "mac_string")]
     pub(crate) mac: Mac,
 }
 

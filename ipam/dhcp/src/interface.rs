@@ -14,6 +14,7 @@ use system::log;
 
 use crate::binding::Binding;
 use crate::client::Client;
+use crate::formats::SavedRoute;
 use crate::lease::{FormerConfig, LinkIdentity};
 use crate::message::Options;
 use crate::routes::{TABLE_MAIN, Transition, belongs_to, is_same_route, is_subnet_route};
@@ -81,7 +82,7 @@ impl Interface {
     /// `configure` will leave the interface unchanged.
     pub(crate) fn snapshot(&mut self, binding: &Binding) -> Result<FormerConfig, Error> {
         let has_address = self.linux.addresses(Netns::Sandbox, self.link.index)?.contains(&binding.net());
-        let routes = if has_address { Some(self.routes()?) } else { None };
+        let routes = if has_address { Some(self.routes()?.into_iter().map(SavedRoute).collect()) } else { None };
         Ok(FormerConfig { binding: binding.clone(), routes })
     }
 
@@ -102,6 +103,7 @@ impl Interface {
         }
         self.apply(Change::AddAddress(self.name(), Address::with_dad(to.net())), &[EEXIST])?;
 
+        let routes = &Vec::from_iter(routes.iter().map(|SavedRoute(route)| route.clone()));
         let link = self.link.index;
         let mut other_defaults = self.linux.default_routes(Netns::Sandbox)?;
         other_defaults.retain(|other_default| other_default.family == Family::V4 && other_default.link != link);

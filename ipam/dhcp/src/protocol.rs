@@ -10,7 +10,7 @@ use cni_protocol::{AttachmentId, Code, Error};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::hex_options;
+use crate::formats::hex_options;
 use crate::message::Options;
 
 /// A request from the plugin to the daemon.

@@ -74,7 +74,7 @@ pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
 /// Writes the file of a lease. There is no fsync(2): after a power failure, the lease's container is gone, too.
 pub(crate) fn save(socket: &Path, lease: &Lease) -> Result<(), Error> {
     let path = path(socket, &lease.attachment);
-    let text = lease.to_json().map_err(|error| file_error("save", &path, error))?;
+    let text = serde_json::to_string(lease).map_err(|error| file_error("save", &path, error))?;
     let temporary = path.with_extension(TEMPORARY_EXTENSION);
     file::replace(&path, &temporary, text.as_bytes(), Access::Private, Durability::Volatile)
         .map_err(|error| file_error("save", &path, error))
