@@ -139,18 +139,17 @@ impl Binding {
 /// destination, and the router.
 fn parse_classless_routes(mut value: &[u8]) -> Vec<Route> {
     let mut routes = Vec::new();
-    while let Some((&length, rest)) = value.split_first() {
-        let significant = usize::from(length.div_ceil(8));
-        if length > 32 || rest.len() < significant + 4 {
-            break;
-        }
+    while let Some((&length, rest)) = value.split_first()
+        && length <= 32
+        && let Some((significant, rest)) = rest.split_at_checked(length.div_ceil(8).into())
+        && let Some((router, rest)) = rest.split_first_chunk::<4>()
+    {
+        value = rest;
         let mut destination = [0; 4];
-        destination[..significant].copy_from_slice(&rest[..significant]);
-        let router = addresses(&rest[significant..significant + 4]).next().unwrap_or(Ipv4Addr::UNSPECIFIED);
-        value = &rest[significant + 4..];
+        destination[..significant.len()].copy_from_slice(significant);
 
         let Ok(net) = Ipv4Net::new(destination.into(), length) else { break };
-        let gateway = Some(IpAddr::from(router)).filter(|router| !router.is_unspecified());
+        let gateway = Some(IpAddr::from(*router)).filter(|router| !router.is_unspecified());
         // Without a router, the destination is on the link.
         let scope = gateway.is_none().then_some(RT_SCOPE_LINK);
         let route = Route { scope, ..Route::new(net.trunc().into(), gateway) };

@@ -4,7 +4,6 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::net::UnixListener;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -28,12 +27,6 @@ dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it 
   -broadcast            has no effect: the daemon always asks for broadcast replies until it has an address
 ";
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Arguments {
-    settings: DaemonSettings,
-    pid_file: Option<PathBuf>,
-}
-
 /// Runs the daemon. `arguments` are the words after `dhcp daemon`.
 pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<String> = arguments.map(|argument| argument.to_string_lossy().into_owned()).collect();
@@ -45,19 +38,15 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         let _ = write!(io::stdout(), "{HELP}");
         return ExitCode::SUCCESS;
     }
-    let arguments = match parse(&arguments) {
-        Ok(arguments) => arguments,
-        Err(error) => return fail(&format!("{error}; see: dhcp daemon -help")),
-    };
-    match serve(arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(&format!("dhcp daemon: {error}")),
+    match parse(&arguments).map(serve) {
+        Ok(Ok(())) => ExitCode::SUCCESS,
+        Ok(Err(error)) => fail(&format!("dhcp daemon: {error}")),
+        Err(error) => fail(&format!("{error}; see: dhcp daemon -help")),
     }
 }
 
-fn serve(arguments: Arguments) -> io::Result<()> {
-    let Arguments { settings, pid_file } = arguments;
-    if let Some(file) = pid_file {
+fn serve(settings: DaemonSettings) -> io::Result<()> {
+    if let Some(file) = &settings.pid_file {
         fs::write(file, std::process::id().to_string())?;
     }
     let listener = match systemd_listener() {
@@ -82,12 +71,13 @@ fn systemd_listener() -> Option<i32> {
 }
 
 /// Parses the arguments like Go's package `flag`: `-name value` or `-name=value`, with one or two dashes.
-fn parse(arguments: &[String]) -> Result<Arguments, String> {
+fn parse(arguments: &[String]) -> Result<DaemonSettings, String> {
     let timeouts =
         Timeouts { reply: Duration::from_secs(10), max_pause: Duration::from_secs(62), total: Duration::from_secs(60) };
     let started_by_plugin = system::daemon::is_started_on_demand();
-    let settings = DaemonSettings { socket: default_socket(), host_prefix: String::new(), timeouts, started_by_plugin };
-    let mut parsed = Arguments { settings, pid_file: None };
+    let socket = default_socket();
+    let mut settings =
+        DaemonSettings { socket, host_prefix: String::new(), timeouts, pid_file: None, started_by_plugin };
 
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
@@ -100,21 +90,19 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
         }
         let value = value.or_else(|| rest.next().cloned()).ok_or_else(|| format!("{argument} needs a value"))?;
         let time = || duration(&value).ok_or_else(|| format!("{argument}: expected a time like 10s, got {value:?}"));
-        let settings = &mut parsed.settings;
         match name {
             "socketpath" => settings.socket = value.into(),
             "hostprefix" => settings.host_prefix = value,
-            "pidfile" => parsed.pid_file = Some(value.into()),
+            "pidfile" => settings.pid_file = Some(value.into()),
             "timeout" => settings.timeouts.reply = time()?,
             "resendmax" => settings.timeouts.max_pause = time()?,
             "resendtimeout" => settings.timeouts.total = time()?,
             _ => return Err(format!("unknown argument {argument}")),
         }
     }
-    let settings = &mut parsed.settings;
     // The socket's path refers to the host's file system, so prepend `-hostprefix`.
     settings.socket = format!("{}{}", settings.host_prefix, settings.socket.display()).into();
-    Ok(parsed)
+    Ok(settings)
 }
 
 /// Parses a duration in Go's format, for example `1m30s`.
@@ -143,15 +131,14 @@ fn duration(text: &str) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    fn parse_line(line: &str) -> Result<Arguments, String> {
+    fn parse_line(line: &str) -> Result<DaemonSettings, String> {
         parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
     }
 
     #[test]
     fn the_arguments_of_the_reference_plugin_are_accepted() {
         let line = "-pidfile /run/d.pid --hostprefix=/host -socketpath /run/x.sock -broadcast -timeout 500ms -resendmax=1m30s -resendtimeout 0.5h";
-        let parsed = parse_line(line).unwrap();
-        let DaemonSettings { socket, host_prefix, timeouts, started_by_plugin } = parsed.settings;
+        let DaemonSettings { socket, host_prefix, timeouts, pid_file, started_by_plugin } = parse_line(line).unwrap();
         assert_eq!(
             (socket.to_str(), host_prefix.as_str(), started_by_plugin),
             (Some("/host/run/x.sock"), "/host", false)
@@ -160,7 +147,7 @@ mod tests {
             [timeouts.reply, timeouts.max_pause, timeouts.total].map(|time| time.as_millis()),
             [500, 90_000, 1_800_000]
         );
-        assert_eq!(parsed.pid_file, Some("/run/d.pid".into()));
+        assert_eq!(pid_file, Some("/run/d.pid".into()));
     }
 
     #[test]

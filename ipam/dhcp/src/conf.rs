@@ -40,13 +40,6 @@ pub(crate) struct DhcpConf {
     pub(crate) priority: u32,
 }
 
-/// Returns the path of the Unix socket of `dhcp daemon`, from the key `daemonSocketPath`. DEL and GC read no other key.
-pub(crate) fn socket(request: &Request) -> Result<PathBuf, Error> {
-    let ipam = request.ipam()?;
-    let path = ipam.as_ref().map(|ipam| keys::DAEMON_SOCKET_PATH.get(ipam)).transpose()?.flatten();
-    Ok(path.map_or_else(default_socket, Into::into))
-}
-
 impl DhcpConf {
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let ipam = request.ipam()?.ok_or_else(|| {
@@ -64,10 +57,9 @@ impl DhcpConf {
             let from_argument = entry.text("fromArg")?.and_then(argument).map(|(_, value)| value);
             let Some(value) = from_argument.or(entry.text("value")?) else { continue };
             if value.len() > 255 {
-                return Err(entry.key_error(
-                    "value",
-                    format!("value too long for option {number}: it has {} bytes, the limit is 255", value.len()),
-                ));
+                let what =
+                    format!("value too long for option {number}: it has {} bytes, the limit is 255", value.len());
+                return Err(entry.key_error("value", what));
             }
             options.insert(number, value.as_bytes().to_vec());
         }
@@ -104,12 +96,8 @@ fn option_number(entry: &Node<'_>) -> Result<Option<u8>, Error> {
     // The options 0 (pad) and 255 (end) cannot carry a value.
     let number = named.or_else(|| text.parse().ok()).filter(|number| (1..255).contains(number));
     let names = NAMES.map(|(name, _)| name).join(", ");
-    number.map(Some).ok_or_else(|| {
-        entry.key_error(
-            "option",
-            format!("Can not parse option {text:?}: expected a number from 1 to 254, or one of {names}"),
-        )
-    })
+    let invalid = || format!("Can not parse option {text:?}: expected a number from 1 to 254, or one of {names}");
+    number.map(Some).ok_or_else(|| entry.key_error("option", invalid()))
 }
 
 #[cfg(test)]

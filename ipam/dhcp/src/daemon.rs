@@ -70,13 +70,8 @@ impl Daemon {
         // the plugin's requests.
         let files = raise_file_limit();
         let max_workers = (files / 4 / FILES_PER_WORKER).clamp(1, MAX_WORKERS) as usize;
-        Arc::new(Self {
-            leases: Leases::open(settings, files / 2),
-            requests: AtomicUsize::new(0),
-            queue: Mutex::default(),
-            working: Mutex::default(),
-            max_workers,
-        })
+        let leases = Leases::open(settings, files / 2);
+        Arc::new(Self { leases, requests: 0.into(), queue: Mutex::default(), working: Mutex::default(), max_workers })
     }
 
     /// Answers requests until the daemon is not needed any more. Executes the new binary after an upgrade.
@@ -160,12 +155,8 @@ impl Daemon {
 
         let mut queue = locked(&self.queue);
         let working = locked(&self.working).clone();
-        *queue = due
-            .into_iter()
-            .rev()
-            .map(|(_, attachment)| attachment)
-            .filter(|attachment| !working.contains(attachment))
-            .collect();
+        *queue = due.into_iter().rev().map(|(_, attachment)| attachment).collect();
+        queue.retain(|attachment| !working.contains(attachment));
         let threads = queue.len().min(self.max_workers.saturating_sub(working.len()));
         drop(queue);
         for _ in 0..threads {

@@ -6,16 +6,18 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cni_protocol::json::{Json, Node};
-use cni_protocol::{Code, Error};
+use cni_protocol::{Code, Error, Request};
+use model::keys::dhcp as keys;
 use system::daemon::Daemon;
 use system::programs::is_own_daemon;
 use system::running::RunningProcess;
 use system::socket::{self, Framing};
 
+use crate::conf::default_socket;
 use crate::protocol::DaemonRequest;
 use crate::socket::{lock, log_file};
 use crate::store;
@@ -27,12 +29,19 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
 const MAX_ATTEMPTS: usize = 3;
 
 pub(crate) struct DaemonClient<'a> {
-    pub(crate) socket: &'a Path,
+    pub(crate) socket: PathBuf,
     /// The value of `CNI_PATH`, in which the daemon's binary is searched.
-    pub(crate) cni_path: &'a str,
+    cni_path: &'a str,
 }
 
-impl DaemonClient<'_> {
+impl<'a> DaemonClient<'a> {
+    /// Returns the client for the Unix socket in the key `daemonSocketPath`. DEL and GC read no other key.
+    pub(crate) fn new(request: &'a Request) -> Result<Self, Error> {
+        let ipam = request.ipam()?;
+        let path = ipam.as_ref().map(|ipam| keys::DAEMON_SOCKET_PATH.get(ipam)).transpose()?.flatten();
+        Ok(Self { socket: path.map_or_else(default_socket, Into::into), cni_path: &request.path })
+    }
+
     /// Sends a request, and returns the response.
     ///
     /// # Errors
@@ -74,12 +83,12 @@ impl DaemonClient<'_> {
 
     /// Whether any lease may exist: the daemon is running, or has left a lease file.
     pub(crate) fn may_have_leases(&self) -> bool {
-        UnixStream::connect(self.socket).is_ok() || store::may_have_leases(self.socket)
+        UnixStream::connect(&self.socket).is_ok() || store::may_have_leases(&self.socket)
     }
 
     /// Connects to the daemon.
     pub(crate) fn connect(&self) -> io::Result<UnixStream> {
-        match UnixStream::connect(self.socket) {
+        match UnixStream::connect(&self.socket) {
             Err(error) if is_absent(&error) => {}
             other => return other,
         }
@@ -87,14 +96,15 @@ impl DaemonClient<'_> {
             fs::create_dir_all(directory)?;
         }
         // Connect again under the lock: a concurrent plugin may have started the daemon meanwhile.
-        let _lock = lock(self.socket)?;
-        match UnixStream::connect(self.socket) {
+        let _lock = lock(&self.socket)?;
+        match UnixStream::connect(&self.socket) {
             Err(error) if is_absent(&error) => self.start()?,
             other => return other,
         }
-        UnixStream::connect(self.socket)
+        UnixStream::connect(&self.socket)
     }
 
+    /// Starts `dhcp daemon`, and waits until it listens on the socket.
     fn start(&self) -> io::Result<()> {
         // An empty entry would mean the current directory.
         let directories = self.cni_path.split(':').filter(|directory| !directory.is_empty());
@@ -102,7 +112,10 @@ impl DaemonClient<'_> {
         let program = programs.find(|program| is_own_daemon(program));
         let program = program
             .ok_or_else(|| io::Error::new(ErrorKind::NotFound, "cnm's `dhcp` plugin was not found in CNI_PATH"))?;
-        start_daemon(&program, self.socket)
+
+        let arguments = ["daemon", "-socketpath", &self.socket.to_string_lossy()];
+        Daemon { name: "cni-dhcp", program: &program, arguments: &arguments, log: &log_file(&self.socket) }
+            .start(|| UnixStream::connect(&self.socket).is_ok())
     }
 
     /// Returns the error for a socket that the reference plugin's daemon occupies. It names the service or process to
@@ -126,13 +139,6 @@ impl DaemonClient<'_> {
         Error::internal(format!("the daemon of the reference plugin answers at {}", self.socket.display()))
             .with_details(format!("cnm's dhcp plugin needs this socket for its own daemon; {advice}"))
     }
-}
-
-/// Starts `dhcp daemon`, and waits until it listens on the socket.
-fn start_daemon(program: &Path, socket: &Path) -> io::Result<()> {
-    let arguments = ["daemon", "-socketpath", &socket.to_string_lossy()];
-    Daemon { name: "cni-dhcp", program, arguments: &arguments, log: &log_file(socket) }
-        .start(|| UnixStream::connect(socket).is_ok())
 }
 
 /// Whether an error of connect(2) means that no process listens on the socket.
@@ -169,8 +175,7 @@ mod tests {
             // What Go's HTTP server answers to anything else than HTTP.
             stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n400 Bad Request").unwrap();
         });
-        let error =
-            DaemonClient { socket: &socket, cni_path: "" }.ask(&DaemonRequest::Status { network: None }).unwrap_err();
+        let error = DaemonClient { socket, cni_path: "" }.ask(&DaemonRequest::Status { network: None }).unwrap_err();
         assert!(error.msg.starts_with("the daemon of the reference plugin answers at "), "{error}");
         assert!(error.details.contains("; stop "), "{error}");
         server.join().unwrap();

@@ -36,10 +36,7 @@ impl Interface {
         let sandbox = Sandbox::open(&path).map_err(|error| Error::new(Code::InvalidNetns, error.to_string()))?;
         let mut linux = Linux::open(Some(sandbox))?;
 
-        let name = match known {
-            Some(known) => LinkName::Index(known.index),
-            None => LinkName::Name(ifname.to_owned()),
-        };
+        let name = known.map_or_else(|| LinkName::Name(ifname.to_owned()), |known| LinkName::Index(known.index));
         let link = linux.link(Netns::Sandbox, &name)?;
         let link = link.ok_or_else(|| {
             Error::internal(format!("there is no interface {ifname} in the container")).with_details(

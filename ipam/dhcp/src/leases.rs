@@ -25,7 +25,7 @@ use crate::clock::now;
 use crate::interface::Interface;
 use crate::lease::{Lease, LinkIdentity, State, client_id};
 use crate::message::{CLIENT_ID, Options};
-use crate::protocol::{LeaseRequest, RepairRequest};
+use crate::protocol::{LeaseRequest, RepairRequest, ValidAttachment};
 use crate::renewal::Renewal;
 use crate::settings::DaemonSettings;
 use crate::store;
@@ -82,10 +82,8 @@ impl Leases {
         for lease in store::read_all(&leases.settings.socket) {
             let attachment = lease.attachment.clone();
             if leases.settings.has_container_ended(&lease) {
-                log::info(format!(
-                    "the lease of {} is not renewed any more: its container has ended",
-                    lease.binding.address
-                ));
+                let address = lease.binding.address;
+                log::info(format!("the lease of {address} is not renewed any more: its container has ended"));
                 let _ = store::remove(&leases.settings.socket, &attachment);
                 continue;
             }
@@ -320,15 +318,13 @@ impl Leases {
         let Some(mut renewal) = locked(&slot.renewal).take() else { return };
         if let Err(error) = renewal.release(&self.settings) {
             // Only warn: without renewals, the lease expires on the server.
-            log::warn(format!(
-                "cannot release the lease of {}, so it will expire: {error}",
-                renewal.lease.binding.address
-            ));
+            let address = renewal.lease.binding.address;
+            log::warn(format!("cannot release the lease of {address}, so it will expire: {error}"));
         }
     }
 
     /// GC: releases the leases of a network's attachments that are not in `valid`.
-    pub(crate) fn release_invalid(&self, network: &str, valid: &[AttachmentId]) {
+    pub(crate) fn release_invalid(&self, network: &str, valid: &[ValidAttachment]) {
         let mut invalid: Vec<AttachmentId> = locked(&self.slots).keys().cloned().collect();
         invalid.retain(|attachment| {
             attachment.network == network

@@ -31,9 +31,9 @@ use cni_protocol::{AddResult, AttachmentId, Code, Error, Ip, Plugin, Request, Ve
 use ipnet::IpNet;
 use model::interface::addresses_of;
 
-use crate::conf::{DhcpConf, socket};
+use crate::conf::DhcpConf;
 use crate::daemon_client::DaemonClient;
-use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest};
+use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest, ValidAttachment};
 
 pub use command::run as run_daemon;
 pub use conf::default_socket;
@@ -121,31 +121,29 @@ impl Plugin for Dhcp {
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
         let conf = DhcpConf::parse(request)?;
-        let socket = socket(request)?;
+        let daemon = DaemonClient::new(request)?;
         let add = DaemonRequest::Add(lease_request(request, &conf)?);
-        let response = DaemonClient { socket: &socket, cni_path: &request.path }.ask(&add)?;
+        let response = daemon.ask(&add)?;
         let mut result = AddResult::parse(&Node::named("response of the DHCP daemon", &response), Version::V1_1_0)?;
         result.routes.iter_mut().for_each(|route| route.priority = conf.priority);
         Ok(result)
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
-        let socket = socket(request)?;
-        let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
+        let daemon = DaemonClient::new(request)?;
         if !daemon.may_have_leases() {
             return Ok(());
         }
         if daemon.connect().is_err() {
             // The daemon cannot start, for example on a full disk. Delete the lease's file without releasing the lease,
             // which then expires on the DHCP server.
-            return store::remove(&socket, &request.attachment());
+            return store::remove(&daemon.socket, &request.attachment());
         }
         daemon.ask(&DaemonRequest::Del(request.attachment())).map(drop)
     }
 
     fn check(&self, request: &Request) -> Result<(), Error> {
-        let socket = socket(request)?;
-        let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
+        let daemon = DaemonClient::new(request)?;
         let response = daemon.ask(&DaemonRequest::Check(request.attachment()))?;
         compare_address(&response, &previous_addresses(request)?, &request.ifname)
     }
@@ -157,7 +155,7 @@ impl Plugin for Dhcp {
     /// only the host's network namespace (`is_host_only`), as `cnm repair --watch` does.
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let conf = DhcpConf::parse(request)?;
-        let socket = socket(request)?;
+        let daemon = DaemonClient::new(request)?;
         let previous_ips = previous_addresses(request)?;
         let Some(&Ip { address: IpNet::V4(address), gateway, .. }) = previous_ips.first() else {
             return Err(Error::config("prevResult has no IPv4 address").with_details(
@@ -167,24 +165,23 @@ impl Plugin for Dhcp {
 
         let repair =
             RepairRequest { lease: lease_request(request, &conf)?, address, gateway, wait: !request.is_host_only() };
-        let response = DaemonClient { socket: &socket, cni_path: &request.path }.ask(&DaemonRequest::Repair(repair))?;
+        let response = daemon.ask(&DaemonRequest::Repair(repair))?;
         compare_address(&response, &previous_ips, &request.ifname)
     }
 
     fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error> {
-        let socket = socket(request)?;
-        let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
+        let daemon = DaemonClient::new(request)?;
         if !daemon.may_have_leases() {
             return Ok(());
         }
-        daemon.ask(&DaemonRequest::Gc { network: request.network.clone(), valid: valid.to_vec() }).map(drop)
+        let valid = valid.iter().cloned().map(|id| ValidAttachment { container: id.container, ifname: id.ifname });
+        daemon.ask(&DaemonRequest::Gc { network: request.network.clone(), valid: valid.collect() }).map(drop)
     }
 
     fn status(&self, request: &Request) -> Result<(), Error> {
-        let socket = socket(request)?;
+        let daemon = DaemonClient::new(request)?;
         // Parse the configuration only to report its errors.
         DhcpConf::parse(request)?;
-        let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
         // If there is neither a running daemon nor a lease file, all is well: the first ADD will start the daemon.
         if !daemon.may_have_leases() {
             return Ok(());

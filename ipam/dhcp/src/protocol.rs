@@ -27,11 +27,7 @@ pub(crate) enum DaemonRequest {
     /// Releases a lease. The response is `{}`.
     Del(AttachmentId),
     /// Releases the network's leases that are not in `valid`. The response is `{}`.
-    Gc {
-        network: String,
-        #[serde(with = "without_network")]
-        valid: Vec<AttachmentId>,
-    },
+    Gc { network: String, valid: Vec<ValidAttachment> },
     /// Fails if a container of `network` has no usable lease. If `network` is `None`, the request only tests that the
     /// daemon responds. The response is `{}`.
     Status {
@@ -69,38 +65,18 @@ pub(crate) struct RepairRequest {
     pub(crate) wait: bool,
 }
 
-/// The format of GC's list `valid`. Its entries have no key `network`, so that field is empty after reading.
-mod without_network {
-    use cni_protocol::AttachmentId;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    #[derive(Serialize, Deserialize)]
-    struct Entry {
-        container: String,
-        ifname: String,
-    }
-
-    pub(super) fn serialize<S: Serializer>(valid: &[AttachmentId], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(valid.iter().cloned().map(|id| Entry { container: id.container, ifname: id.ifname }))
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<AttachmentId>, D::Error> {
-        let entries = Vec::<Entry>::deserialize(deserializer)?;
-        Ok(entries.into_iter().map(|entry| AttachmentId::new("", entry.container, entry.ifname)).collect())
-    }
+/// An attachment that GC keeps.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ValidAttachment {
+    pub(crate) container: String,
+    pub(crate) ifname: String,
 }
 
 impl DaemonRequest {
     pub(crate) fn parse(line: &str) -> Result<Self, Error> {
-        serde_json::from_str(line).map_err(|error| {
-            Error::new(
-                Code::Decoding,
-                format!(
-                    "invalid request: {error}; the dhcp plugin and the running `dhcp daemon` may be from different \
-                     releases; restart the daemon"
-                ),
-            )
-        })
+        let advice = "the dhcp plugin and the running `dhcp daemon` may be from different releases; restart the daemon";
+        serde_json::from_str(line)
+            .map_err(|error| Error::new(Code::Decoding, format!("invalid request: {error}; {advice}")))
     }
 }
 

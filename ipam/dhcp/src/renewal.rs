@@ -79,19 +79,16 @@ impl Renewal {
     /// Returns why the container cannot use its address, or `None` if the lease is valid and applied.
     pub(crate) fn problem(&self) -> Option<String> {
         let address = self.lease.binding.address;
-        let (problem, backoff) = match self.lease.state {
-            State::Unconfirmed => (
-                format!("the file with the lease of {address} was lost, so the daemon is requesting the lease again"),
-                &self.request_backoff,
-            ),
-            _ if !self.lease.is_valid() => (
-                format!("the lease of {address} has ended, and the daemon is requesting a new one"),
-                &self.request_backoff,
-            ),
-            _ if self.lease.former.is_some() => {
-                (format!("the new lease of {address} is not applied to the interface yet"), &self.apply_backoff)
-            }
-            _ => return None,
+        let mut backoff = &self.request_backoff;
+        let problem = if self.lease.state == State::Unconfirmed {
+            format!("the file with the lease of {address} was lost, so the daemon is requesting the lease again")
+        } else if !self.lease.is_valid() {
+            format!("the lease of {address} has ended, and the daemon is requesting a new one")
+        } else if self.lease.former.is_some() {
+            backoff = &self.apply_backoff;
+            format!("the new lease of {address} is not applied to the interface yet")
+        } else {
+            return None;
         };
         let reason = backoff.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         Some(format!("{}: {problem}{reason}", self.subject()))
@@ -118,11 +115,10 @@ impl Renewal {
         }
 
         if self.apply_at.is_some_and(|apply_at| apply_at <= now()) {
-            self.apply_at = match self.apply(settings) {
-                Ok(()) => None,
-                Err(error) => Some(self.apply_backoff.fail(&self.subject(), error.msg, max_pause)),
-            };
-            if self.apply_at.is_none() && self.apply_backoff.reset() {
+            self.apply_at = None;
+            if let Err(error) = self.apply(settings) {
+                self.apply_at = Some(self.apply_backoff.fail(&self.subject(), error.msg, max_pause));
+            } else if self.apply_backoff.reset() {
                 log::info(format!("{}: the lease is applied and saved", self.subject()));
             }
         }
@@ -188,11 +184,8 @@ impl Renewal {
     /// Marks the lease as ended, and schedules a DHCPDISCOVER in one second. In the meantime, `apply` removes the
     /// address from the interface.
     fn mark_ended(&mut self, how: &str) {
-        log::warn(format!(
-            "{}: the lease of {} {how}; requesting a new lease",
-            self.subject(),
-            self.lease.binding.address
-        ));
+        let address = self.lease.binding.address;
+        log::warn(format!("{}: the lease of {address} {how}; requesting a new lease", self.subject()));
         self.lease.state = State::Ended;
         self.request_backoff.reset();
         self.request_at = now() + 1;

@@ -4,6 +4,7 @@
 //! The interface has two kinds of routes. The routes from the old lease's DHCP options are replaced with the new
 //! lease's routes. All other routes, such as those from other plugins, are adapted to the new address and gateway.
 
+use itertools::Itertools;
 use model::{DefaultRoute, Route};
 
 use crate::binding::Binding;
@@ -49,10 +50,8 @@ impl Transition<'_> {
     /// - The routing tables, which the plugins `sbr` or `vrf` may have chosen.
     /// - The metrics, which decide which of the container's networks is preferred.
     pub(crate) fn routes_of_lease(&self) -> Vec<Route> {
-        let old: Vec<&Route> = self.routes.iter().filter(|route| belongs_to(route, self.from)).collect();
-        let mut tables: Vec<Option<u32>> = old.iter().map(|route| route.table).collect();
-        tables.sort_unstable();
-        tables.dedup();
+        let old = self.routes.iter().filter(|route| belongs_to(route, self.from));
+        let mut tables = old.map(|route| route.table).sorted_unstable().dedup().collect_vec();
         // The new routes go into the same routing tables as the old lease's routes. If the old lease has left no
         // routes, they go into the table that has the route to the old subnet, or else into the main table.
         if tables.is_empty() {
@@ -81,12 +80,8 @@ impl Transition<'_> {
         let metric = previous.map_or(self.priority, |route| route.priority);
         // A new default route without a configured metric ranks after all other default routes.
         if is_new && metric == 0 {
-            return self
-                .other_defaults
-                .iter()
-                .map(|other_default| other_default.priority.saturating_add(1))
-                .max()
-                .unwrap_or_default();
+            let highest = self.other_defaults.iter().map(|other_default| other_default.priority).max();
+            return highest.map_or(0, |highest| highest.saturating_add(1));
         }
         // If two default routes have the same metric, the kernel uses the one that was added last. This route is about
         // to be added, so it would win a tie and take over another interface's traffic. Therefore raise its metric
@@ -95,11 +90,8 @@ impl Transition<'_> {
         // There is one exception. If this route replaces an old one (`previous`), it may tie with the default route of
         // an interface that has a lower index. That interface was connected earlier, so the kernel has already
         // preferred `previous`, and no traffic moves.
-        let is_taken = |metric| {
-            self.other_defaults
-                .iter()
-                .any(|other_default| other_default.priority == metric && (is_new || other_default.link > self.link))
-        };
+        let rivals = self.other_defaults.iter().filter(|other_default| is_new || other_default.link > self.link);
+        let is_taken = |metric| rivals.clone().any(|rival| rival.priority == metric);
         (metric..=u32::MAX).find(|metric| !is_taken(*metric)).unwrap_or(metric)
     }
 

@@ -23,6 +23,8 @@ pub(crate) struct DaemonSettings {
     /// Where the host's root file system is mounted, if the daemon runs in a container.
     pub(crate) host_prefix: String,
     pub(crate) timeouts: Timeouts,
+    /// The file to which the daemon writes its process id.
+    pub(crate) pid_file: Option<PathBuf>,
     /// Whether a plugin has started the daemon. Such a daemon exits when no lease is left.
     pub(crate) started_by_plugin: bool,
 }

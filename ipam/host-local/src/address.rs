@@ -1,7 +1,6 @@
 //! IPv4 and IPv6 addresses as 128-bit numbers, so that the same range code handles both families.
 
-use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr};
 
 /// The numeric value of `::ffff:0.0.0.0`, the first IPv4-mapped address.
 const MAPPED: u128 = 0xffff << 32;
@@ -11,7 +10,8 @@ const LAST_MAPPED: u128 = MAPPED | u32::MAX as u128;
 
 /// An IP address as a number. An IPv4 address is stored in its IPv4-mapped form (`::ffff:10.1.2.3`), as in Go's
 /// `net.IP`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{}", IpAddr::from(*self))]
 pub(crate) struct Address(pub(crate) u128);
 
 impl Address {
@@ -42,16 +42,7 @@ impl From<IpAddr> for Address {
 
 impl From<Address> for IpAddr {
     fn from(address: Address) -> Self {
-        match u32::try_from(address.0 ^ MAPPED) {
-            Ok(v4) => Self::V4(Ipv4Addr::from_bits(v4)),
-            Err(_) => Self::V6(Ipv6Addr::from_bits(address.0)),
-        }
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        IpAddr::from(*self).fmt(f)
+        Ipv6Addr::from_bits(address.0).to_canonical()
     }
 }
 

@@ -12,9 +12,10 @@ use std::net::IpAddr;
 
 use cni_protocol::{AttachmentId, Ip};
 use ipnet::IpNet;
+use itertools::Itertools;
 
 use crate::address::Address;
-use crate::error::{Error, join};
+use crate::error::Error;
 use crate::file_system::FileSystem;
 use crate::holders::{Holder, Holders, Identity, describe_holder};
 use crate::known_machines::KnownMachine;
@@ -99,8 +100,9 @@ pub(crate) fn allocate<F: FileSystem>(
     attachment: &AttachmentId,
 ) -> Result<Vec<Ip>, cni_protocol::Error> {
     let allocations = plan_allocations(sets, requested)?;
+    let mut allocator = Allocator { store, attachment };
     if allocations.iter().any(|allocation| allocation.choice == Choice::AnyFree) {
-        refuse_second_address(store, sets, &allocations, attachment)?;
+        allocator.refuse_second_address(sets, &allocations)?;
     }
 
     let mut reserved: Vec<Ip> = Vec::with_capacity(allocations.len());
@@ -108,22 +110,23 @@ pub(crate) fn allocate<F: FileSystem>(
         let set = &sets[set_index];
         let result = match choice {
             Choice::Requested(range, address) => {
-                reserve_requested(store, set, range, address, attachment).inspect(|_| {
+                allocator.reserve_requested(set, range, address).inspect(|_| {
                     // Make the next search for a free address begin after this address. That is possible only if the
                     // address is within the range; a static address may also be elsewhere in the subnet.
                     if next_search == NextSearch::AfterRequested && range.contains(address) {
-                        store.set_last_reserved(&store.last_reserved(set_index), address);
+                        allocator.store.set_last_reserved(&allocator.store.last_reserved(set_index), address);
                     }
                 })
             }
-            Choice::AnyFree => reserve_free(store, set_index, set, preferences, attachment),
+            Choice::AnyFree => allocator.reserve_free(set_index, set, preferences),
         };
         match result {
-            Ok((range, address)) => reserved.push(to_ip(&range, address)),
+            Ok(ip) => reserved.push(ip),
             Err(source) => {
                 let error = cni_protocol::Error::from(Error::InSet { set_index, source: Box::new(source) });
                 reserved.iter().for_each(|ip| store.release(ip.address.addr().into(), attachment));
-                return Err(if store.errors.is_empty() { error } else { error.with_details(join(&store.errors)) });
+                let details = store.errors.iter().join("; ");
+                return Err(if store.errors.is_empty() { error } else { error.with_details(details) });
             }
         }
     }
@@ -136,9 +139,8 @@ fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allo
     let mut allocations: Vec<Allocation> = Vec::with_capacity(sets.len());
     for &address in requested {
         let Some((set_index, range)) = range::find(sets, address) else {
-            let subnets: Vec<String> = sets.iter().map(RangeSet::subnets).collect();
-            let reason = format!("it is outside of the network's subnet {}", subnets.join(", "));
-            return Err(Error::OutsideSubnets { address: address.to_string(), reason });
+            let subnets = sets.iter().map(RangeSet::subnets).join(", ");
+            return Err(Error::OutsideSubnets { address, subnets });
         };
         allocations.push(Allocation { set_index, choice: Choice::Requested(*range, address) });
     }
@@ -152,148 +154,121 @@ fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allo
     Ok(allocations)
 }
 
-/// Fails if the container's interface already has an address in a range set, unless it requests a specific address from
-/// that set.
-fn refuse_second_address<F: FileSystem>(
-    store: &mut LockedStore<'_, F>,
-    sets: &[RangeSet],
-    allocations: &[Allocation],
-    attachment: &AttachmentId,
-) -> Result<(), Error> {
-    let owned = store.owned_by(attachment)?;
-    let in_sets = owned.with_ifname.iter().chain(&owned.without_ifname).filter_map(|&address| {
-        let (set_index, _) = range::find(sets, address)?;
-        allocations.contains(&Allocation { set_index, choice: Choice::AnyFree }).then_some((set_index, address))
-    });
-    match in_sets.min_by_key(|(set_index, _)| *set_index) {
-        Some((set_index, address)) => {
-            let address = address.to_string();
-            let container = attachment.container.clone();
-            Err(Error::InSet { set_index, source: Box::new(Error::Duplicate { address, container }) })
-        }
-        None => Ok(()),
-    }
+/// Reserves addresses for one attachment.
+struct Allocator<'a, 'store, F: FileSystem> {
+    store: &'a mut LockedStore<'store, F>,
+    attachment: &'a AttachmentId,
 }
 
-/// Reserves a requested address, which is in the subnet of `range`.
-fn reserve_requested<F: FileSystem>(
-    store: &mut LockedStore<'_, F>,
-    set: &RangeSet,
-    range: Range,
-    address: Address,
-    attachment: &AttachmentId,
-) -> Result<(Range, Address), Error> {
-    if let Some(purpose) = range.purpose(address) {
-        return Err(Error::Unassignable { address: address.to_string(), purpose });
+impl<F: FileSystem> Allocator<'_, '_, F> {
+    /// Fails if the container's interface already has an address in a range set, unless it requests a specific address
+    /// from that set.
+    fn refuse_second_address(&mut self, sets: &[RangeSet], allocations: &[Allocation]) -> Result<(), Error> {
+        let owned = self.store.owned_by(self.attachment)?;
+        let in_sets = owned.with_ifname.iter().chain(&owned.without_ifname).filter_map(|&address| {
+            let (set_index, _) = range::find(sets, address)?;
+            allocations.contains(&Allocation { set_index, choice: Choice::AnyFree }).then_some((set_index, address))
+        });
+        let Some((set_index, address)) = in_sets.min_by_key(|(set_index, _)| *set_index) else { return Ok(()) };
+        let container = self.attachment.container.clone();
+        Err(Error::InSet { set_index, source: Box::new(Error::Duplicate { address, container }) })
     }
 
-    let taken = |holder, is_own| Error::Taken { address: address.to_string(), set: set.to_string(), holder, is_own };
-    // The host and its router have no reservation files for their addresses, so check these separately.
-    if let Some(lan_user) = store.find_lan_user(address)? {
-        return Err(taken(lan_user.to_owned(), false));
-    }
-    if !store.reserve(address, attachment)? {
-        return Err(taken(describe_holder(store, address), store.is_reserved_for(address, &attachment.container)));
-    }
-    Ok((range, address))
-}
-
-/// Reserves a free address of a range set. Tries, in this order:
-///
-/// 1. An address that this container had before.
-/// 2. The next free address in round-robin order, skipping the addresses that other containers had before.
-/// 3. Another container's earlier address, beginning with the address that has been free the longest.
-fn reserve_free<F: FileSystem>(
-    store: &mut LockedStore<'_, F>,
-    set_index: usize,
-    set: &RangeSet,
-    preferences: &Preferences,
-    attachment: &AttachmentId,
-) -> Result<(Range, Address), Error> {
-    for &address in &preferences.earlier {
-        if let Some(range) = reserve_released(store, set, address, attachment)? {
-            return Ok((range, address));
+    /// Reserves a requested address, which is in the subnet of `range`.
+    fn reserve_requested(&mut self, set: &RangeSet, range: Range, address: Address) -> Result<Ip, Error> {
+        if let Some(purpose) = range.purpose(address) {
+            return Err(Error::Unassignable { address, purpose });
         }
+
+        let taken = |holder, is_own| Error::Taken { address, set: set.to_string(), holder, is_own };
+        // The host and its router have no reservation files for their addresses, so check these separately.
+        if let Some(lan_user) = self.store.find_lan_user(address)? {
+            return Err(taken(lan_user.to_owned(), false));
+        }
+        if !self.store.reserve(address, self.attachment)? {
+            let holder = describe_holder(self.store, address);
+            return Err(taken(holder, self.store.is_reserved_for(address, &self.attachment.container)));
+        }
+        Ok(to_ip(&range, address))
     }
 
-    let avoided = preferences.avoided.iter().copied().collect();
-    let exhausted = match reserve_next(store, set_index, set, &avoided, attachment) {
-        Err(exhausted @ Error::Exhausted { .. }) => exhausted,
-        reserved => return reserved,
-    };
+    /// Reserves a free address of a range set. Tries, in this order:
+    ///
+    /// 1. An address that this container had before.
+    /// 2. The next free address in round-robin order, skipping the addresses that other containers had before.
+    /// 3. Another container's earlier address, beginning with the address that has been free the longest.
+    fn reserve_free(&mut self, set_index: usize, set: &RangeSet, preferences: &Preferences) -> Result<Ip, Error> {
+        for &address in &preferences.earlier {
+            if let Some(range) = self.reserve_released(set, address)? {
+                return Ok(to_ip(&range, address));
+            }
+        }
 
-    for &address in &preferences.avoided {
-        // A container has had the address, which explains a neighbour entry that may be a container's.
-        if (store.store.find_known_machine)(address.into())? != Some(KnownMachine::Other)
-            && let Some(range) = reserve_released(store, set, address, attachment)?
-        {
-            return Ok((range, address));
+        let avoided = preferences.avoided.iter().copied().collect();
+        let exhausted = match self.reserve_next(set_index, set, &avoided) {
+            Err(exhausted @ Error::Exhausted { .. }) => exhausted,
+            reserved => return reserved,
+        };
+
+        for &address in &preferences.avoided {
+            // A container has had the address, which explains a neighbour entry that may be a container's.
+            if (self.store.store.find_known_machine)(address.into())? != Some(KnownMachine::Other)
+                && let Some(range) = self.reserve_released(set, address)?
+            {
+                return Ok(to_ip(&range, address));
+            }
+        }
+
+        let unreserved = next_free(set, None, |_| Ok(true), |from, to| self.store.index.next_free(from, to))?;
+        match unreserved {
+            Some((_, address)) if (self.store.store.find_known_machine)(address.into())?.is_some() => {
+                Err(Error::OnlyKnownMachines { set: set.to_string(), address })
+            }
+            _ => Err(exhausted),
         }
     }
 
-    let unreserved = next_free(set, None, |_| Ok(true), |from, to| store.index.next_free(from, to))?;
-    match unreserved {
-        Some((_, address)) if (store.store.find_known_machine)(address.into())?.is_some() => {
-            Err(Error::OnlyKnownMachines { set: set.to_string(), address: address.to_string() })
-        }
-        _ => Err(exhausted),
+    /// Reserves an address that a container has released, and returns its range. Returns `None` if the address is not
+    /// free, or does not belong to the range set.
+    fn reserve_released(&mut self, set: &RangeSet, address: Address) -> Result<Option<Range>, Error> {
+        let Some(range) = set.assignable_range(address) else { return Ok(None) };
+        let is_reserved = self.store.is_free(address)
+            && !self.store.store.other_networks.have_reserved(address)?
+            && self.store.find_lan_user(address)?.is_none()
+            && self.store.reserve(address, self.attachment)?;
+        Ok(is_reserved.then_some(range))
     }
-}
 
-/// Reserves an address that a container has released, and returns its range. Returns `None` if the address is not free,
-/// or does not belong to the range set.
-fn reserve_released<F: FileSystem>(
-    store: &mut LockedStore<'_, F>,
-    set: &RangeSet,
-    address: Address,
-    attachment: &AttachmentId,
-) -> Result<Option<Range>, Error> {
-    let Some(range) = set.assignable_range(address) else { return Ok(None) };
-    let is_reserved = store.is_free(address)
-        && !store.store.other_networks.have_reserved(address)?
-        && store.find_lan_user(address)?.is_none()
-        && store.reserve(address, attachment)?;
-    Ok(is_reserved.then_some(range))
-}
-
-/// Reserves the next free address after the range set's last reserved address. Skips the `avoided` addresses.
-///
-/// For speed, the search uses `store.index`.
-fn reserve_next<F: FileSystem>(
-    store: &mut LockedStore<'_, F>,
-    set_index: usize,
-    set: &RangeSet,
-    avoided: &BTreeSet<Address>,
-    attachment: &AttachmentId,
-) -> Result<(Range, Address), Error> {
-    let last = store.last_reserved(set_index);
-    for _ in 0..ATTEMPTS {
-        let free = next_free(
-            set,
-            last.address(),
-            |address| store.store.may_choose(address),
-            |from, to| {
-                let mut address = store.index.next_free(from, to)?;
+    /// Reserves the next free address after the range set's last reserved address. Skips the `avoided` addresses.
+    ///
+    /// For speed, the search uses `store.index`.
+    fn reserve_next(&mut self, set_index: usize, set: &RangeSet, avoided: &BTreeSet<Address>) -> Result<Ip, Error> {
+        let last = self.store.last_reserved(set_index);
+        for _ in 0..ATTEMPTS {
+            let LockedStore { store, index, .. } = &mut *self.store;
+            let first_unreserved = |from, to| {
+                let mut address = index.next_free(from, to)?;
                 while avoided.contains(&address) {
-                    address = store.index.next_free(Address(address.0.checked_add(1)?), to)?;
+                    address = index.next_free(Address(address.0.checked_add(1)?), to)?;
                 }
                 Some(address)
-            },
-        )?;
-        match free {
-            Some((range, address)) if store.reserve(address, attachment)? => {
-                store.set_last_reserved(&last, address);
-                return Ok((range, address));
+            };
+            let free = next_free(set, last.address(), |address| store.may_choose(address), first_unreserved)?;
+            match free {
+                Some((range, address)) if self.store.reserve(address, self.attachment)? => {
+                    self.store.set_last_reserved(&last, address);
+                    return Ok(to_ip(&range, address));
+                }
+                // The address is already reserved, although the index lists it as free. Another program has written
+                // the reservation file without taking the lock. Rebuild the index, and search again.
+                Some(_) => self.store.rebuild_index()?,
+                // The range set is full. Release the stale reservations from before the last reboot, and search again.
+                None if self.store.release_old_reservations()? => {}
+                None => break,
             }
-            // The address is already reserved, although the index lists it as free. Another program has written the
-            // reservation file without taking the lock. Rebuild the index, and search again.
-            Some(_) => store.rebuild_index()?,
-            // The range set is full. Release the stale reservations from before the last reboot, and search again.
-            None if store.release_old_reservations()? => {}
-            None => break,
         }
+        Err(Error::Exhausted { set: set.to_string() })
     }
-    Err(Error::Exhausted { set: set.to_string() })
 }
 
 /// Returns a range set's next free address after `last`. Skips the gateways, and what `may_choose` refuses.

@@ -7,6 +7,8 @@ use std::path::Path;
 
 use cni_protocol::Code;
 
+use crate::address::Address;
+
 /// The container already has an address from the range set.
 pub const DUPLICATE: Code = Code::Other(100);
 /// A requested address is outside of the subnet, or is the gateway, network or broadcast address.
@@ -21,20 +23,20 @@ pub const DRIFT: Code = Code::Other(104);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("{address} has been allocated to {container}, duplicate allocation is not allowed")]
-    Duplicate { address: String, container: String },
+    Duplicate { address: Address, container: String },
     #[error("no IP addresses available in range set: {set}")]
     Exhausted { set: String },
     #[error(
         "no IP addresses available in range set: {set}: {address} has no container, but is the host's DNS server, in \
          /etc/hosts, or in `ip neigh`; a container gets such an address only on request, as with --ip"
     )]
-    OnlyKnownMachines { set: String, address: String },
+    OnlyKnownMachines { set: String, address: Address },
     #[error("requested ip {address} is subnet's {purpose}")]
-    Unassignable { address: String, purpose: &'static str },
-    #[error("failed to allocate all requested IPs: {address}: {reason}")]
-    OutsideSubnets { address: String, reason: String },
+    Unassignable { address: Address, purpose: &'static str },
+    #[error("failed to allocate all requested IPs: {address}: it is outside of the network's subnet {subnets}")]
+    OutsideSubnets { address: Address, subnets: String },
     #[error("requested IP address {address} is not available in range set {set}: {holder} has it")]
-    Taken { address: String, set: String, holder: String, is_own: bool },
+    Taken { address: Address, set: String, holder: String, is_own: bool },
     /// host-local could not find out whether an address is in use without a reservation.
     #[error("{0}")]
     Kernel(#[from] cni_protocol::Error),
@@ -84,11 +86,6 @@ impl Error {
             Self::InSet { source, .. } => source.code(),
         }
     }
-}
-
-pub(crate) fn join(errors: &[Error]) -> String {
-    let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    texts.join("; ")
 }
 
 impl From<Error> for cni_protocol::Error {

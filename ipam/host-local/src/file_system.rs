@@ -143,3 +143,11 @@ pub(crate) trait FileSystem {
 pub(crate) struct HostFiles;
 
 impl FileSystem for HostFiles {}
+
+/// Returns the `outcome` of an operation on a file, or `None` if that file does not exist.
+pub(crate) fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}

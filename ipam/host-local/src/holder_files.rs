@@ -1,11 +1,12 @@
 //! Copies and deletes the files in which networks list their holders.
 
+use std::fs;
 use std::path::Path;
-use std::{fs, io};
 
 use cni_protocol::Error;
 use system::file::{self, Access, Durability, file_names};
 
+use crate::file_system::unless_missing;
 use crate::holders::Holders;
 use crate::store::{DATA_DIR, PERSISTENT_DIR, Paths, Store};
 
@@ -14,10 +15,7 @@ use crate::store::{DATA_DIR, PERSISTENT_DIR, Paths, Store};
 pub fn merge_holders(data_dir: &Path, network: &str, copy: &Path) -> Result<(), Error> {
     let Some(store) = Paths::new(data_dir, network).map(Store::on_host) else { return Ok(()) };
     let mut store = store.lock()?;
-    let copied = match fs::read(copy) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        read => read.map_err(|error| Error::io("read", copy, error))?,
-    };
+    let copied = unless_missing(fs::read(copy)).map_err(|error| Error::io("read", copy, error))?.unwrap_or_default();
 
     // The lines in `data_dir` are newer, so they come last.
     let both = format!("{}\n{}", String::from_utf8_lossy(&copied), store.read_holders()?);
@@ -60,7 +58,7 @@ pub fn delete_all_holders() -> Result<(), Error> {
 /// Deletes a network's file outside of `dataDir`, and the temporary file that a killed process may have left.
 pub(crate) fn delete_persistent_holders(paths: &Paths) -> Result<(), Error> {
     let Some(holders) = &paths.persistent_holders else { return Ok(()) };
-    for path in [&holders.temporary, &holders.path] {
+    for path in [&holders.with_extension("new"), holders] {
         // On a read-only file system, even the deletion of a missing file fails.
         if !matches!(path.try_exists(), Ok(false)) {
             file::remove(path).map_err(|error| Error::io("delete", path, error))?;

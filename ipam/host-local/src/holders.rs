@@ -85,7 +85,8 @@ impl Identity {
 /// the container. The driver then guesses which container is restarting, and assigns that container's previous address.
 /// The guess can be wrong, so the driver considers only addresses that were last requested as `Anonymous`. Thus it
 /// never gives away a static address, or the address of a podman container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
 pub enum RequestKind {
     /// The runtime's request said which container the address is for.
     Named,
@@ -114,11 +115,7 @@ impl Holder {
         let mut words = line.split(' ');
         let address = words.next()?.parse().ok()?;
         let is_released = words.next()? == "released";
-        let request_kind = match words.next()? {
-            "anonymous" => RequestKind::Anonymous,
-            "static" => RequestKind::Static,
-            _ => RequestKind::Named,
-        };
+        let request_kind = words.next()?.parse().unwrap_or(RequestKind::Named);
         let id = words.next()?.to_owned();
         let name = words.next()?.to_owned();
         let identity = Identity { id, name, has_restart_policy: words.next() == Some("restart") };
@@ -129,14 +126,9 @@ impl Holder {
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = if self.is_released { "released" } else { "reserved" };
-        let request_kind = match self.request_kind {
-            RequestKind::Named => "named",
-            RequestKind::Static => "static",
-            RequestKind::Anonymous => "anonymous",
-        };
         let Identity { id, name, has_restart_policy } = &self.identity;
         let restart = if *has_restart_policy { " restart" } else { "" };
-        writeln!(f, "{} {state} {request_kind} {id} {name}{restart}", self.address)
+        writeln!(f, "{} {state} {} {id} {name}{restart}", self.address, self.request_kind)
     }
 }
 

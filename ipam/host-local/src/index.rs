@@ -109,23 +109,25 @@ impl<'a, F: FileSystem> Index<'a, F> {
     pub(crate) fn new(files: &'a F, reservations: &[(Address, String)], oldest_mtime: i64) -> Self {
         // Plan about 16 reservations per page, which leaves room for later reservations.
         let page_count = (reservations.len() as u64 / 16).next_power_of_two().max(16);
-        let pages = BTreeMap::new();
-        let built_at = wall_clock();
-        let mut index = Self {
-            files,
-            file: None,
-            pages,
-            page_count,
-            built_at,
-            oldest_mtime,
-            has_running_containers: false,
-            is_changed: true,
-            is_damaged: false,
-        };
+        let mut index = Self { is_changed: true, ..Self::without_pages(files, page_count, wall_clock(), oldest_mtime) };
         // Always write the last page, which sets the file's length. Unwritten pages are holes, and read as empty.
         index.pages.insert(page_count, Vec::new());
         reservations.iter().for_each(|(address, content)| index.insert(*address, content));
         index
+    }
+
+    const fn without_pages(files: &'a F, page_count: u64, built_at: i64, oldest_mtime: i64) -> Self {
+        Self {
+            files,
+            file: None,
+            pages: BTreeMap::new(),
+            page_count,
+            built_at,
+            oldest_mtime,
+            has_running_containers: false,
+            is_changed: false,
+            is_damaged: false,
+        }
     }
 
     /// Opens the index, if it describes `directory` as it is now and was written since the last boot.
@@ -162,17 +164,9 @@ impl<'a, F: FileSystem> Index<'a, F> {
             // The boot id is optional. 0 means that it is unknown.
             boot_id: rest.iter().find(|[key, _]| *key == BOOT_ID).map_or(0, |[_, id]| *id),
         };
-        let index = Self {
-            files,
-            file: Some(file),
-            pages: BTreeMap::new(),
-            page_count: page_count as u64,
-            built_at: built_at as i64,
-            oldest_mtime: oldest_mtime as i64,
-            has_running_containers: rest.contains(&HAS_RUNNING_CONTAINERS),
-            is_changed: false,
-            is_damaged: false,
-        };
+        let mut index = Self::without_pages(files, page_count as u64, built_at as i64, oldest_mtime as i64);
+        index.file = Some(file);
+        index.has_running_containers = rest.contains(&HAS_RUNNING_CONTAINERS);
         Some((index, header))
     }
 

@@ -28,22 +28,22 @@ mod stored;
 mod used_addresses;
 
 use std::collections::{BTreeSet, HashSet};
+use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
-use cni_protocol::{AddResult, AttachmentId, Code, Dns, Error, Ip, Plugin, Request};
+use cni_protocol::{AddResult, AttachmentId, Code, Dns, Error, Plugin, Request};
+use itertools::Itertools;
 use system::file::file_names;
 
 use crate::address::Address;
 use crate::allocate::{Preferences, allocate};
 use crate::boot::wall_clock;
 use crate::conf::{Conf, has_stable_addresses, paths};
-use crate::file_system::HostFiles;
+use crate::file_system::{HostFiles, unless_missing};
 use crate::holder_files::delete_persistent_holders;
 use crate::holders::{Holders, describe_holder};
-use crate::locked_store::LockedStore;
 use crate::reservation::Reservation;
 use crate::store::{DATA_DIR, Paths, Store};
 use crate::used_addresses::RunningContainers;
@@ -58,10 +58,8 @@ pub const LISTED_AT: &str = "cnm.dev/listed-at";
 /// the key `dataDir`.
 pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error> {
     let Some(paths) = Paths::new(Path::new(data_dir.unwrap_or(DATA_DIR)), network) else { return Ok(()) };
-    let ignore_missing = |path: &Path, result: io::Result<()>| match result {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("delete", path, error)),
-        _ => Ok(()),
-    };
+    let ignore_missing =
+        |path: &Path, outcome| unless_missing(outcome).map(drop).map_err(|error| Error::io("delete", path, error));
     delete_persistent_holders(&paths)?;
     ignore_missing(&paths.holders, fs::remove_file(&paths.holders))?;
     ignore_missing(&paths.index, fs::remove_file(&paths.index))?;
@@ -118,10 +116,8 @@ pub fn recent_containers(network: &str, time: Duration) -> Result<Vec<String>, E
     for name in file_names(&directory).map_err(|error| Error::io("list", &directory, error))? {
         let Ok(address) = name.parse::<IpAddr>() else { continue };
         let path = directory.join(name);
-        let written = match fs::metadata(&path).and_then(|file| file.modified()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            written => written.map_err(|error| Error::io("read", &path, error))?,
-        };
+        let written = unless_missing(fs::metadata(&path).and_then(|file| file.modified()));
+        let Some(written) = written.map_err(|error| Error::io("read", &path, error))? else { continue };
         if written.elapsed().is_ok_and(|age| age < time) {
             containers.extend(find_container(network, address)?);
         }
@@ -178,22 +174,11 @@ pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<()
 ///
 /// `request_kind` is saved with each address.
 pub fn add_for(request: &Request, identity: &Identity, request_kind: RequestKind) -> Result<AddResult, Error> {
-    add_with(request, |store, conf, attachment| {
-        let mut holders = Holders::read(store);
-        let preferences = Preferences::new(&holders, identity);
-        let ips = allocate(store, &conf.sets, &conf.requested, conf.next_search, &preferences, attachment)?;
-
-        ips.iter().for_each(|ip| holders.reserve(ip.address.addr(), identity, request_kind));
-        holders.write(store);
-        Ok(ips)
-    })
+    add(request, Some((identity, request_kind)))
 }
 
-/// Executes ADD. The function `reserve` reserves the addresses while the network is locked.
-fn add_with(
-    request: &Request,
-    reserve: impl FnOnce(&mut LockedStore<'_, HostFiles>, &Conf, &AttachmentId) -> Result<Vec<Ip>, Error>,
-) -> Result<AddResult, Error> {
+/// Executes ADD. With a `holder`, the addresses are stable, see [`add_for`].
+fn add(request: &Request, holder: Option<(&Identity, RequestKind)>) -> Result<AddResult, Error> {
     let conf = Conf::parse(request)?;
     let mut store = Store {
         find_lan_user: conf.find_lan_user,
@@ -209,7 +194,19 @@ fn add_with(
     if conf.shares_lan {
         store.lock_other_networks()?;
     }
-    let ips = reserve(&mut store.lock()?, &conf, &attachment)?;
+
+    let mut store = store.lock()?;
+    let mut holders = Holders::default();
+    let mut preferences = Preferences::default();
+    if let Some((identity, _)) = holder {
+        holders = Holders::read(&mut store);
+        preferences = Preferences::new(&holders, identity);
+    }
+    let ips = allocate(&mut store, &conf.sets, &conf.requested, conf.next_search, &preferences, &attachment)?;
+    if let Some((identity, request_kind)) = holder {
+        ips.iter().for_each(|ip| holders.reserve(ip.address.addr(), identity, request_kind));
+        holders.write(&mut store);
+    }
     Ok(AddResult { ips, routes: conf.routes, dns, ..AddResult::default() })
 }
 
@@ -239,9 +236,7 @@ impl Plugin for HostLocal {
         if has_stable_addresses(request) {
             return add_for(request, &Identity::of_request(request), RequestKind::Named);
         }
-        add_with(request, |store, conf, attachment| {
-            allocate(store, &conf.sets, &conf.requested, conf.next_search, &Preferences::default(), attachment)
-        })
+        add(request, None)
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
@@ -305,10 +300,8 @@ impl Plugin for HostLocal {
             let address = Address::from(ip.address.addr());
             let is_missing = range::find(&conf.sets, address).is_some() && !owned.contains(&address);
             if is_missing && !store.reserve(address, &attachment)? {
-                let msg = format!(
-                    "the address {address} cannot be reserved again: {} has it",
-                    describe_holder(&store, address)
-                );
+                let holder = describe_holder(&store, address);
+                let msg = format!("the address {address} cannot be reserved again: {holder} has it");
                 return Err(Error::new(Code::TryAgain, msg).with_details(
                     "restart or reconnect the container that is being repaired, to give it a new address",
                 ));
@@ -359,7 +352,7 @@ fn open_default(network: &str) -> Option<Store<HostFiles>> {
 
 /// Returns all errors as one, or success if there are none.
 fn combine(errors: &[error::Error]) -> Result<(), Error> {
-    errors.first().map_or(Ok(()), |first| Err(Error::new(first.code(), error::join(errors))))
+    errors.first().map_or(Ok(()), |first| Err(Error::new(first.code(), errors.iter().join("; "))))
 }
 
 #[cfg(test)]

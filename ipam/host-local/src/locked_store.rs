@@ -16,7 +16,7 @@ use system::file::Durability;
 use crate::address::Address;
 use crate::boot::wall_clock;
 use crate::error::Error;
-use crate::file_system::{FileSystem, Stat};
+use crate::file_system::{FileSystem, Stat, unless_missing};
 use crate::index::Index;
 use crate::reservation::{Reservation, file_content};
 use crate::store::Store;
@@ -99,10 +99,8 @@ impl<F: FileSystem> Store<F> {
         let path = &self.paths.lock;
         let failed = |source| Error::io("lock", path, source);
         for _ in 0..MAX_LOCK_ATTEMPTS {
-            let lock = match self.files.open_lock(path) {
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-                opened => opened.map_err(|source| Error::io("open", path, source))?,
-            };
+            let lock = unless_missing(self.files.open_lock(path)).map_err(|source| Error::io("open", path, source))?;
+            let Some(lock) = lock else { return Ok(None) };
             self.files.lock(&lock).map_err(failed)?;
             // Retry if the lock file was deleted during the wait: other processes would lock a new file.
             if self.files.stat_file(&lock).map_err(failed)?.links > 0 {
@@ -297,7 +295,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         let Store { files, paths, .. } = self.store;
         let mut contents = Vec::new();
         // `write_holders` deletes the file in `dataDir`. So if both files exist, the file in `dataDir` is newer.
-        for path in paths.persistent_holders.iter().map(|holders| &holders.path).chain([&paths.holders]) {
+        for path in paths.persistent_holders.iter().chain([&paths.holders]) {
             let mut lines = Vec::new();
             match files.open(path).and_then(|mut file| file.read_to_end(&mut lines)) {
                 Ok(_) => contents.push(String::from_utf8_lossy(&lines).into_owned()),
@@ -314,10 +312,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         let Store { files, paths, .. } = self.store;
         let path = match &paths.persistent_holders {
             // The lines in `dataDir` would override the new lines.
-            Some(_) if !files.stat(&paths.holders).is_err_and(|error| error.kind() == ErrorKind::NotFound) => {
-                return false;
-            }
-            Some(holders) => &holders.path,
+            Some(_) if !matches!(unless_missing(files.stat(&paths.holders)), Ok(None)) => return false,
+            Some(holders) => holders,
             None => &paths.holders,
         };
         let Ok(file) = files.open_to_append(path) else { return false };
@@ -334,18 +330,14 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     pub(crate) fn write_holders(&mut self, content: &str) -> Result<(), Error> {
         let Store { files, paths, .. } = self.store;
         if let Some(holders) = &paths.persistent_holders {
-            match self.replace_through(&holders.path, &holders.temporary, content, Durability::Synced) {
+            match self.replace_through(holders, &holders.with_extension("new"), content, Durability::Synced) {
                 Ok(()) => {
-                    return match files.delete(&paths.holders) {
-                        Err(error) if error.kind() != ErrorKind::NotFound => {
-                            Err(Error::io("delete", &paths.holders, error))
-                        }
-                        Ok(()) | Err(_) => Ok(()),
-                    };
+                    let deleted = unless_missing(files.delete(&paths.holders));
+                    return deleted.map(drop).map_err(|error| Error::io("delete", &paths.holders, error));
                 }
                 // On some hosts, only `dataDir` is writable.
                 Err(error) if matches!(error.kind(), ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied) => {}
-                Err(error) => return Err(Error::io("write", &holders.path, error)),
+                Err(error) => return Err(Error::io("write", holders, error)),
             }
         }
 

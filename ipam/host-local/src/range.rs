@@ -1,10 +1,10 @@
 //! Validates the address ranges in `host-local`'s configuration, and defines the order in which their addresses are
 //! assigned.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use itertools::Itertools;
 
 use crate::address::Address;
 
@@ -20,7 +20,8 @@ pub(crate) struct RangeConf {
 /// A validated range: the part of a subnet from `rangeStart` to `rangeEnd`, with defaults filled in.
 ///
 /// In the subnet 10.1.0.0/24, for example, `start` and `gateway` default to 10.1.0.1, and `end` to 10.1.0.254.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{start}-{end}")]
 pub(crate) struct Range {
     pub(crate) subnet: IpNet,
     /// The first address of the range.
@@ -112,15 +113,10 @@ impl Range {
     }
 }
 
-impl fmt::Display for Range {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.start, self.end)
-    }
-}
-
 /// A *range set*: one entry of `ipam.ranges`, with ranges of one address family. Each attachment gets one address from
 /// the set. There is at least one range.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{}", _0.iter().format(","))]
 pub(crate) struct RangeSet(Vec<Range>);
 
 impl RangeSet {
@@ -164,9 +160,7 @@ impl RangeSet {
 
     /// Returns the subnets of the set's ranges as a comma-separated string.
     pub(crate) fn subnets(&self) -> String {
-        let mut subnets: Vec<String> = self.0.iter().map(|range| range.subnet.to_string()).collect();
-        subnets.dedup();
-        subnets.join(", ")
+        self.0.iter().map(|range| range.subnet).dedup().join(", ")
     }
 
     /// Returns the range that contains `address`. Returns `None` if there is no such range, or if `address` is the
@@ -200,13 +194,6 @@ impl RangeSet {
     }
 }
 
-impl fmt::Display for RangeSet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ranges: Vec<String> = self.0.iter().map(Range::to_string).collect();
-        f.write_str(&ranges.join(","))
-    }
-}
-
 /// Returns the range that contains `address`, and the index of its set. Falls back to a range whose subnet contains the
 /// address: as in Docker, a requested address may be outside of `rangeStart` to `rangeEnd`.
 pub(crate) fn find(sets: &[RangeSet], address: Address) -> Option<(usize, &Range)> {
@@ -223,16 +210,9 @@ pub(crate) fn overlapping(sets: &[RangeSet]) -> Option<(usize, usize)> {
 /// Returns the indexes of two ranges that overlap, the smaller index first. Sorting keeps this fast for thousands of
 /// ranges.
 fn overlap<'a>(ranges: impl Iterator<Item = (usize, &'a Range)>) -> Option<(usize, usize)> {
-    let mut sorted: Vec<(usize, &Range)> = ranges.collect();
-    sorted.sort_by_key(|(_, range)| range.start);
-    for pair in sorted.windows(2) {
-        let (lower_index, lower) = pair[0];
-        let (upper_index, upper) = pair[1];
-        if upper.start <= lower.end {
-            return Some((lower_index.min(upper_index), lower_index.max(upper_index)));
-        }
-    }
-    None
+    let mut neighbours = ranges.sorted_by_key(|(_, range)| range.start).tuple_windows();
+    let ((one, _), (other, _)) = neighbours.find(|((_, lower), (_, upper))| upper.start <= lower.end)?;
+    Some((one.min(other), one.max(other)))
 }
 
 /// A part of a range to search for a free address. Both bounds, `from` and `to`, are inclusive.

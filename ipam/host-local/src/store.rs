@@ -20,7 +20,7 @@ use model::errno::ENXIO;
 use crate::address::Address;
 use crate::boot::Boot;
 use crate::error::Error;
-use crate::file_system::{FileSystem, HostFiles};
+use crate::file_system::{FileSystem, HostFiles, unless_missing};
 use crate::index::Index;
 use crate::known_machines::FindKnownMachine;
 use crate::other_networks::OtherNetworks;
@@ -45,17 +45,10 @@ pub(crate) struct Paths {
     pub(crate) index: PathBuf,
     /// The file in `dataDir` that lists the holders.
     pub(crate) holders: PathBuf,
-    /// With the default `dataDir`, the file in [`PERSISTENT_DIR`] that takes the place of `holders`.
-    pub(crate) persistent_holders: Option<PersistentFile>,
+    /// With the default `dataDir`, the file in [`PERSISTENT_DIR`] that takes the place of `holders`. Its temporary
+    /// file has the extension `new`, and is beside it, because `dataDir` may be another file system.
+    pub(crate) persistent_holders: Option<PathBuf>,
     /// The temporary file for atomic writes.
-    pub(crate) temporary: PathBuf,
-}
-
-/// A file outside of `dataDir`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PersistentFile {
-    pub(crate) path: PathBuf,
-    /// The temporary file for atomic writes. It is beside `path`, because `dataDir` may be another file system.
     pub(crate) temporary: PathBuf,
 }
 
@@ -71,15 +64,13 @@ impl Paths {
         }
 
         let directory = data_dir.join(network);
-        let persistent_holders = (data_dir == Path::new(DATA_DIR)).then(|| PersistentFile {
-            path: Path::new(PERSISTENT_DIR).join(format!(".{network}.ips")),
-            temporary: Path::new(PERSISTENT_DIR).join(format!(".{network}.new")),
-        });
+        let holders_name = format!(".{network}.ips");
+        let is_default = data_dir == Path::new(DATA_DIR);
         Some(Self {
             lock: directory.join("lock"),
             index: data_dir.join(format!(".{network}.idx")),
-            holders: data_dir.join(format!(".{network}.ips")),
-            persistent_holders,
+            holders: data_dir.join(&holders_name),
+            persistent_holders: is_default.then(|| Path::new(PERSISTENT_DIR).join(&holders_name)),
             temporary: directory.join(".new"),
             directory,
         })
@@ -175,10 +166,7 @@ impl<F: FileSystem> Store<F> {
     /// Deletes the file of an address's reservation, if there is one.
     pub(crate) fn delete(&self, address: Address) -> Result<(), Error> {
         let path = self.paths.reservation(address);
-        match self.files.delete(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("release", &path, error)),
-            Ok(()) | Err(_) => Ok(()),
-        }
+        unless_missing(self.files.delete(&path)).map(drop).map_err(|error| Error::io("release", &path, error))
     }
 
     /// Reads all reservation files, and deletes each file for which `keep` returns false. `keep` also gets the file's
@@ -224,10 +212,8 @@ impl<F: FileSystem> Store<F> {
                 }
             }
         });
-        match listed {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("list", &self.paths.directory, error)),
-            // Without a directory there are no reservations.
-            Ok(()) | Err(_) => Ok((Index::new(&self.files, &reservations, oldest), errors)),
-        }
+        // Without a directory there are no reservations.
+        unless_missing(listed).map_err(|error| Error::io("list", &self.paths.directory, error))?;
+        Ok((Index::new(&self.files, &reservations, oldest), errors))
     }
 }
