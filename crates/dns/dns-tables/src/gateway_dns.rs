@@ -212,25 +212,16 @@ fn chains(port: u16) -> Vec<Chain> {
         })
     });
 
+    let queries = once(accept_other_ports(Selector::DPORT, &[DNS_PORT, port])).chain(queries);
+    let forged = once(accept_other_ports(Selector::DPORT, &[DNS_PORT])).chain(forged);
+    let responses = once(accept_other_ports(Selector::SPORT, &[port])).chain(responses);
     let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
     vec![
         chain(TO_RESOLVER, None, to_resolver.into()),
         chain(SELECT_SERVER, None, select_server_rules(port)),
-        chain(
-            "queries",
-            Some(LATE_INPUT),
-            once(accept_other_ports(Selector::DPORT, &[DNS_PORT, port])).chain(queries).collect(),
-        ),
-        chain(
-            "forged-queries",
-            Some(Hook::RAW),
-            once(accept_other_ports(Selector::DPORT, &[DNS_PORT])).chain(forged).collect(),
-        ),
-        chain(
-            "responses",
-            Some(EARLY_OUTPUT),
-            once(accept_other_ports(Selector::SPORT, &[port])).chain(responses).collect(),
-        ),
+        chain("queries", Some(LATE_INPUT), queries.collect()),
+        chain("forged-queries", Some(Hook::RAW), forged.collect()),
+        chain("responses", Some(EARLY_OUTPUT), responses.collect()),
     ]
 }
 
@@ -239,12 +230,8 @@ fn chains(port: u16) -> Vec<Chain> {
 fn select_server_rules(port: u16) -> Vec<Rule> {
     let mut rules = Vec::new();
     for protocol in PROTOCOLS {
-        rules.push(
-            Rule::default()
-                .port(protocol, Selector::DPORT, port)
-                .verdict(Verdict::Drop)
-                .comment("clients must reach cnm-resolver through port 53"),
-        );
+        let direct = Rule::default().port(protocol, Selector::DPORT, port);
+        rules.push(direct.verdict(Verdict::Drop).comment("clients must reach cnm-resolver through port 53"));
     }
     let other_port = Rule::default().differs(Selector::DPORT, DNS_PORT.to_be_bytes());
     rules.push(other_port.verdict(Verdict::Accept).comment("skip packets other than DNS queries"));
@@ -261,16 +248,9 @@ fn select_server_rules(port: u16) -> Vec<Rule> {
     // if a local socket would receive the packet. The expression's value, the socket's `IP_TRANSPARENT` option, is
     // irrelevant here. So there is one rule for the value 0 and one for 1.
     for is_transparent in [0, 1] {
-        let socket = [
-            Expression::SocketTransparent,
-            Expression::Compare { operator: Operator::Equal, bytes: vec![is_transparent] },
-        ];
-        rules.push(
-            Rule::default()
-                .then(socket)
-                .verdict(Verdict::Accept)
-                .comment("leave other clients to another DNS server, if one listens on port 53"),
-        );
+        let comparison = Expression::Compare { operator: Operator::Equal, bytes: vec![is_transparent] };
+        let rule = Rule::default().then([Expression::SocketTransparent, comparison]).verdict(Verdict::Accept);
+        rules.push(rule.comment("leave other clients to another DNS server, if one listens on port 53"));
     }
     rules.push(
         Rule::default().verdict(to_resolver).comment("cnm-resolver answers the host, and containers on other hosts"),

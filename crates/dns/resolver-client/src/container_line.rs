@@ -13,10 +13,10 @@
 //! - `!CAUSE` for each cause why the container is not ready, like `!drained!unhealthy`.
 //! - `+MICROSECONDS`, the round-trip time to a remote container's host.
 
-use std::fmt::{self, Write};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use itertools::Itertools;
 use model::{Readiness, ReadinessCauses, is_domain_name};
 
 /// The prefix that marks the id of a remote container. A real container id cannot begin with this character.
@@ -165,23 +165,12 @@ pub(crate) fn endpoint_hash(line: &str) -> &str {
 
 /// Formats a container's line: `ID IPV4 IPV6 NAMES`.
 pub(crate) fn format_line(id: &str, addresses: &[IpAddr], names: &[&str]) -> String {
-    let v4 = join(addresses.iter().filter(|ip| ip.is_ipv4()));
-    let v6 = join(addresses.iter().filter(|ip| ip.is_ipv6()));
+    let v4 = addresses.iter().filter(|ip| ip.is_ipv4()).format(",");
+    let v6 = addresses.iter().filter(|ip| ip.is_ipv6()).format(",");
     format!("{id} {v4} {v6} {}", names.join(","))
 }
 
 /// Parses a comma-separated list of addresses, and skips invalid items.
 pub(crate) fn parse_addresses(list: &str) -> impl Iterator<Item = IpAddr> {
     list.split(',').filter_map(|ip| ip.parse().ok())
-}
-
-/// Formats a comma-separated list.
-pub(crate) fn join<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
-    let mut text = String::new();
-    for item in items {
-        let separator = if text.is_empty() { "" } else { "," };
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{separator}{item}");
-    }
-    text
 }

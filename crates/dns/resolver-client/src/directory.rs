@@ -46,13 +46,6 @@ pub struct Directory {
     _lock: Option<File>,
 }
 
-/// The content of a network's DNS file, and whether the file name marks the network as internal.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct StoredNetwork {
-    pub(crate) file: NetworkFile,
-    pub(crate) internal: bool,
-}
-
 /// Returns the name under which a network's files are stored: the network's name, or its hash if the name is too long.
 pub(crate) fn file_name(network: &str) -> String {
     if network.len() <= MAX_NAME { network.to_owned() } else { OwnerTag::network_hash(network) }
@@ -65,6 +58,11 @@ impl Directory {
     /// If another process has the lock for more than 30 seconds.
     pub(crate) fn lock() -> Result<Self, KernelError> {
         Ok(Self { _lock: Some(lock_dns()?), ..Self::unlocked() })
+    }
+
+    /// Like [`Self::lock`], but returns `None` if no container has ever had DNS names.
+    pub(crate) fn lock_existing() -> Result<Option<Self>, KernelError> {
+        exists(&Self::unlocked().networks())?.then(Self::lock).transpose()
     }
 
     /// Opens the directory without taking the lock. Readers need no lock, because files are replaced atomically.
@@ -236,34 +234,33 @@ impl Directory {
         self.networks().join(file_name(network) + suffix)
     }
 
-    /// Reads a network's DNS file. Returns `None` if the file does not exist.
-    pub(crate) fn read(&self, network: &str) -> Result<Option<StoredNetwork>, KernelError> {
+    /// Reads a network's DNS file. Returns `None` if the network has no containers on this host.
+    pub fn network_file(&self, network: &str) -> Result<Option<NetworkFile>, KernelError> {
         for suffix in ["", INTERNAL_SUFFIX] {
             if let Some(text) = read(&self.network_path(network, suffix))? {
-                return Ok(Some(StoredNetwork {
-                    file: NetworkFile::parse(&text),
-                    internal: suffix == INTERNAL_SUFFIX,
-                }));
+                let mut file = NetworkFile::parse(&text);
+                file.internal = suffix == INTERNAL_SUFFIX;
+                return Ok(Some(file));
             }
         }
         Ok(None)
     }
 
     /// Writes a network's DNS file. If there is no container on this host, deletes the file instead.
-    pub(crate) fn write(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
-        let suffix = if content.internal { INTERNAL_SUFFIX } else { "" };
+    pub(crate) fn write(&self, network: &str, file: &NetworkFile) -> Result<(), KernelError> {
+        let suffix = if file.internal { INTERNAL_SUFFIX } else { "" };
         let path = self.network_path(network, suffix);
-        if content.file.is_unused() {
+        if file.is_unused() {
             remove(&path)?;
         } else {
-            replace(&path, &self.temporary(), &content.file.to_string())?;
+            replace(&path, &self.temporary(), &file.to_string())?;
         }
-        self.remove_stale_network_file(network, content)
+        self.remove_stale_network_file(network, file)
     }
 
     /// Deletes the stale file that remains when a network's option `internal` changes.
-    pub(crate) fn remove_stale_network_file(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
-        let other_suffix = if content.internal { "" } else { INTERNAL_SUFFIX };
+    pub(crate) fn remove_stale_network_file(&self, network: &str, file: &NetworkFile) -> Result<(), KernelError> {
+        let other_suffix = if file.internal { "" } else { INTERNAL_SUFFIX };
         remove(&self.network_path(network, other_suffix))
     }
 
@@ -387,7 +384,7 @@ mod tests {
 
     use super::*;
 
-    fn network(container: &str, internal: bool) -> StoredNetwork {
+    fn network(container: &str, internal: bool) -> NetworkFile {
         let entry = DnsEntry {
             attachment: AttachmentId::new("web", container, "eth0"),
             names: vec!["db".into()],
@@ -403,20 +400,20 @@ mod tests {
         };
         let mut file = NetworkFile::default();
         file.set(&entry);
-        StoredNetwork { file, internal }
+        file
     }
 
     #[test]
     fn a_network_still_has_one_file_after_it_becomes_internal() {
         in_new_directory(|directory| {
-            assert_eq!(directory.read("web"), Ok(None));
+            assert_eq!(directory.network_file("web"), Ok(None));
             for (internal, name) in [(false, "web"), (true, "web%int"), (false, "web")] {
                 let network = network("one", internal);
                 directory.write("web", &network).unwrap();
-                assert_eq!(directory.read("web"), Ok(Some(network)));
+                assert_eq!(directory.network_file("web"), Ok(Some(network)));
                 assert_eq!(list(&directory.networks()), Ok(vec![name.to_owned()]));
             }
-            directory.write("web", &StoredNetwork { file: NetworkFile::default(), internal: false }).unwrap();
+            directory.write("web", &NetworkFile::default()).unwrap();
             assert_eq!(directory.list_networks(), Ok(Vec::new()));
         });
     }

@@ -17,7 +17,6 @@ mod network_file;
 mod own_servers;
 mod podman_directories;
 mod remote;
-mod request;
 mod resolv_conf;
 mod resolver;
 mod sandbox_file;
@@ -31,14 +30,13 @@ use model::{AttachmentId, DnsEntry, DnsServer, KernelError, KernelNames, OwnerTa
 use system::log;
 
 pub use container_line::{Container, RemoteEntry};
+use directory::file_name;
 pub use directory::{Directory, read as read_file};
-use directory::{StoredNetwork, file_name};
 pub use network_file::NetworkFile;
 pub use own_servers::{OwnServers, PENDING_TIMEOUT};
 pub use podman_directories::{add_podman_directory, read_podman_directories};
-pub use request::{OK, PING, PROGRAM};
 pub use resolv_conf::ResolvConf;
-pub use resolver::{close_deleted_sandboxes, wait_for_virtual_addresses};
+pub use resolver::{OK, PING, PROGRAM, close_deleted_sandboxes, wait_for_virtual_addresses};
 pub use sandbox_file::SandboxFile;
 pub use services::{MAX_SERVICES, SavedService, ServiceRole};
 
@@ -99,14 +97,14 @@ impl DnsServer for HostDns {
     fn add(&mut self, entry: &DnsEntry) -> Result<(), KernelError> {
         let name = &entry.attachment.network;
         let directory = Directory::lock()?;
-        let mut file = directory.read(name)?.map(|network| network.file).unwrap_or_default();
+        let mut file = directory.network_file(name)?.unwrap_or_default();
         // podman's own `dnsname` plugin may have started a dnsmasq for this network. That dnsmasq is stopped below, so
         // copy its containers' DNS names into cnm's file first.
         dnsmasq::read_hosts_lines(name)?.iter().for_each(|line| file.import_hosts_line(line));
         file.set(entry);
         directory.write_domain(name, entry.domain.as_deref())?;
         directory.write_endpoint_mode(name, entry.endpoint_mode)?;
-        directory.write(name, &StoredNetwork { file, internal: entry.internal })?;
+        directory.write(name, &file)?;
         dnsmasq::stop(name)?;
 
         let tag = entry.attachment.tag().to_string();
@@ -133,14 +131,10 @@ impl DnsServer for HostDns {
             return Ok(None);
         }
         let directory = Directory::unlocked();
-        let network = directory.read(&attachment.network)?;
-        if !network.is_some_and(|network| network.file.contains(entry)) {
+        if !directory.network_file(&attachment.network)?.is_some_and(|file| file.contains(entry)) {
             let [path, _] = directory.network_paths(&file_name(&attachment.network));
-            return Ok(Some(format!(
-                "the container's DNS names ({}) are missing in {}",
-                names.join(", "),
-                path.display()
-            )));
+            let names = names.join(", ");
+            return Ok(Some(format!("the container's DNS names ({names}) are missing in {}", path.display())));
         }
 
         let tag = attachment.tag().to_string();
@@ -149,7 +143,7 @@ impl DnsServer for HostDns {
         // `check TAG` verifies that. A plain `check` verifies only that the resolver listens on the networks' gateway
         // addresses.
         let check = if has_sandbox_file { format!("check {tag}") } else { "check".into() };
-        let response = request::ask(&directory, &check)?;
+        let response = resolver::ask(&directory, &check)?;
         Ok(match response.as_deref() {
             Some(OK) => None,
             Some(_) => response,
@@ -163,18 +157,18 @@ impl DnsServer for HostDns {
         if is_intercepted(&tag) {
             revive_resolver(attachment);
         }
-        let find_sandboxes =
-            |directory: &Directory| Ok(if directory.has_sandbox(&tag)? { vec![tag] } else { Vec::new() });
-        remove_entries(&attachment.network, |file| file.remove(attachment, addresses), find_sandboxes)
+        let Some(directory) = Directory::lock_existing()? else { return Ok(()) };
+        let find_sandboxes = || Ok(if directory.has_sandbox(&tag)? { vec![tag] } else { Vec::new() });
+        remove_entries(&directory, &attachment.network, |file| file.remove(attachment, addresses), find_sandboxes)
     }
 
     fn remove_invalid(&mut self, network: &str, valid: &[AttachmentId]) -> Result<(), KernelError> {
         let tags: Vec<String> = valid.iter().map(|attachment| attachment.tag().to_string()).collect();
         let hash = OwnerTag::network_hash(network);
         let is_invalid = |tag: &String| tag.starts_with(&hash) && !tags.contains(tag);
-        let find_sandboxes =
-            |directory: &Directory| Ok(directory.list_sandboxes()?.into_iter().filter(is_invalid).collect());
-        remove_entries(network, |file| file.retain(valid), find_sandboxes)
+        let Some(directory) = Directory::lock_existing()? else { return Ok(()) };
+        let find_sandboxes = || Ok(directory.list_sandboxes()?.into_iter().filter(is_invalid).collect());
+        remove_entries(&directory, network, |file| file.retain(valid), find_sandboxes)
     }
 }
 
@@ -186,16 +180,16 @@ pub fn follow_lease(
     old_servers: &[IpAddr],
     new_servers: &[IpAddr],
 ) -> Result<(), KernelError> {
-    if Directory::unlocked().read(&attachment.network)?.is_none() {
+    if Directory::unlocked().network_file(&attachment.network)?.is_none() {
         return Ok(());
     }
     let directory = Directory::lock()?;
-    let Some(old) = directory.read(&attachment.network)? else { return Ok(()) };
+    let Some(old) = directory.network_file(&attachment.network)? else { return Ok(()) };
 
     let mut new = old.clone();
-    new.file.set_ipv4(attachment, address);
-    if old.file.upstream_servers == old_servers {
-        new.file.upstream_servers = new_servers.to_vec();
+    new.set_ipv4(attachment, address);
+    if old.upstream_servers == old_servers {
+        new.upstream_servers = new_servers.to_vec();
     }
     if new == old { Ok(()) } else { directory.write(&attachment.network, &new) }
 }
@@ -205,7 +199,7 @@ pub fn read_readiness(
     network: &str,
     attachments: &[&AttachmentId],
 ) -> Result<Vec<Option<ReadinessCauses>>, KernelError> {
-    let file = Directory::unlocked().read(network)?.map(|network| network.file).unwrap_or_default();
+    let file = Directory::unlocked().network_file(network)?.unwrap_or_default();
     Ok(attachments.iter().map(|attachment| file.causes(attachment)).collect())
 }
 
@@ -218,17 +212,17 @@ pub fn change_readiness(attachment: &AttachmentId, change: impl Fn(&mut Readines
         causes
     };
     // Most calls change nothing, and need not make an ADD wait for the lock.
-    match Directory::unlocked().read(&attachment.network)?.and_then(|network| network.file.causes(attachment)) {
+    match Directory::unlocked().network_file(&attachment.network)?.and_then(|file| file.causes(attachment)) {
         None => return Ok(false),
         Some(causes) if changed(causes) == causes => return Ok(true),
         Some(_) => {}
     }
 
     let directory = Directory::lock()?;
-    let Some(mut network) = directory.read(&attachment.network)? else { return Ok(false) };
-    let Some(causes) = network.file.causes(attachment) else { return Ok(false) };
-    network.file.set_causes(attachment, changed(causes));
-    directory.write(&attachment.network, &network).map(|()| true)
+    let Some(mut file) = directory.network_file(&attachment.network)? else { return Ok(false) };
+    let Some(causes) = file.causes(attachment) else { return Ok(false) };
+    file.set_causes(attachment, changed(causes));
+    directory.write(&attachment.network, &file).map(|()| true)
 }
 
 /// Makes the resolver listen in a Docker container's final network namespace, which is at `path`.
@@ -240,7 +234,7 @@ pub fn move_sandbox(attachment: &AttachmentId, path: &str) -> Result<(), KernelE
     let tag = attachment.tag().to_string();
     let earlier = directory.read_sandbox(&tag)?;
     if earlier.as_ref().is_some_and(|sandbox| sandbox.path == path)
-        || !directory.read(&attachment.network)?.is_some_and(|network| network.file.has_attachment(attachment))
+        || directory.network_file(&attachment.network)?.and_then(|file| file.causes(attachment)).is_none()
     {
         return Ok(());
     }
@@ -257,9 +251,7 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
     let directory = Directory::unlocked();
     let mut gateways = Vec::new();
     for name in directory.list_networks()? {
-        if let Some(network) = directory.read(&name)? {
-            gateways.extend(network.file.gateways);
-        }
+        gateways.extend(directory.network_file(&name)?.unwrap_or_default().gateways);
     }
     Ok(gateways)
 }
@@ -269,7 +261,7 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
 pub fn revive_resolver(attachment: &AttachmentId) {
     let directory = Directory::unlocked();
     let has_dns = directory.has_sandbox(&attachment.tag().to_string()) == Ok(true);
-    if has_dns && request::ask(&directory, PING) == Ok(None) {
+    if has_dns && resolver::ask(&directory, PING) == Ok(None) {
         // DEL must go on, even if the resolver's binary is gone.
         Directory::lock().and_then(|directory| resolver::start_unless_running(&directory)).unwrap_or_else(log::warn);
     }
@@ -292,58 +284,47 @@ pub fn remove_ended_container(tag: &str, ended: &SandboxFile) -> Result<(), Kern
     }
     let Some((_, endpoint_hash)) = tag.split_once('-') else { return Ok(()) };
     let remove = |file: &mut NetworkFile| file.remove_by_hash(endpoint_hash, &[]);
-    remove_locked(&directory, &ended.network, remove, |_| Ok(vec![tag.to_owned()]))
+    remove_entries(&directory, &ended.network, remove, || Ok(vec![tag.to_owned()]))
 }
 
-/// Removes attachments from the network `name`, and notifies the resolver, which exits if no container is left.
+/// Removes attachments from the network `name` in the locked `directory`, and notifies the resolver, which exits if no
+/// container is left.
 ///
 /// - `remove` deletes the attachments' lines from the network's file of DNS names.
 /// - `find_sandboxes` returns the names of these attachments' sandbox files, which are then deleted.
 ///
 /// All steps run even if there is nothing to remove, because an earlier DEL may have been killed halfway.
 fn remove_entries(
-    name: &str,
-    remove: impl FnOnce(&mut NetworkFile),
-    find_sandboxes: impl FnOnce(&Directory) -> Result<Vec<String>, KernelError>,
-) -> Result<(), KernelError> {
-    if !directory::exists(&Directory::unlocked().networks())? {
-        return Ok(());
-    }
-    remove_locked(&Directory::lock()?, name, remove, find_sandboxes)
-}
-
-/// Does the work of [`remove_entries`] in the locked `directory`.
-fn remove_locked(
     directory: &Directory,
     name: &str,
     remove: impl FnOnce(&mut NetworkFile),
-    find_sandboxes: impl FnOnce(&Directory) -> Result<Vec<String>, KernelError>,
+    find_sandboxes: impl FnOnce() -> Result<Vec<String>, KernelError>,
 ) -> Result<(), KernelError> {
     directory.remove_temporary()?;
-    let mut network = directory.read(name)?;
-    if let Some(network) = &mut network {
-        let before = network.file.clone();
-        remove(&mut network.file);
-        if network.file == before && !before.is_unused() {
+    let mut network_file = directory.network_file(name)?;
+    if let Some(file) = &mut network_file {
+        let before = file.clone();
+        remove(file);
+        if *file == before && !before.is_unused() {
             // Do not rewrite an unchanged file, because the resolver would then read all networks again.
             //
             // The network may still have a second, stale file, which must be deleted.
-            directory.remove_stale_network_file(name, network)?;
+            directory.remove_stale_network_file(name, file)?;
         } else {
-            if !network.file.is_unused() || directory.hosts_of(&file_name(name)).exists() {
-                directory.save_former_names(name, before.containers_missing_in(&network.file));
+            if !file.is_unused() || directory.hosts_of(&file_name(name)).exists() {
+                directory.save_former_names(name, before.containers_missing_in(file));
             }
-            directory.write(name, network)?;
+            directory.write(name, file)?;
         }
     }
-    let is_unused = network.is_none_or(|network| network.file.is_unused());
+    let is_unused = network_file.is_none_or(|file| file.is_unused());
     if is_unused {
         directory.remove_settings(name)?;
         directory.remove_unused_former_names(&file_name(name))?;
     }
 
     let mut removed = Vec::new();
-    for tag in find_sandboxes(directory)? {
+    for tag in find_sandboxes()? {
         let file = directory.read_sandbox(&tag);
         directory.remove_sandbox(&tag)?;
         removed.push((tag, file));
@@ -358,7 +339,7 @@ fn remove_locked(
     // it changed the files, but before it notified the resolver.
     let mut is_running = removed.is_empty() && resolver::catch_up(directory)?;
     for (tag, file) in removed {
-        if request::ask(directory, &format!("update {tag}"))?.is_some() {
+        if resolver::ask(directory, &format!("update {tag}"))?.is_some() {
             is_running = true;
         } else if let Some(file) = file.transpose()
             && let Err(error) = file.and_then(|file| stale_redirection::delete(directory, &file))

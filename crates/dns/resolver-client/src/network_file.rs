@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
+use itertools::Itertools;
 use model::{AttachmentId, DnsEntry, KernelNames, ReadinessCauses, is_domain_name};
 
 use crate::container_line::{
-    Container, PREFER_LOCAL, endpoint_hash, format_line, join, parse_addresses, read_causes, with_causes,
+    Container, PREFER_LOCAL, endpoint_hash, format_line, parse_addresses, read_causes, with_causes,
 };
 
 /// The placeholder in a line that was imported from podman's own `dnsname` plugin. That plugin stores only addresses
@@ -24,6 +25,8 @@ pub struct NetworkFile {
     pub gateways: BTreeSet<IpAddr>,
     /// The network's upstream servers.
     pub upstream_servers: Vec<IpAddr>,
+    /// Whether the network is internal. The file's name says that, not its content.
+    pub(crate) internal: bool,
     /// The lines of containers on this host.
     local: Vec<String>,
 }
@@ -38,6 +41,7 @@ impl NetworkFile {
         Self {
             gateways: parse_addresses(gateways).collect(),
             upstream_servers: parse_addresses(upstream_servers).collect(),
+            internal: false,
             local: lines.map(str::to_owned).collect(),
         }
     }
@@ -66,13 +70,14 @@ impl NetworkFile {
         }
     }
 
-    /// Adds an attachment's line, or replaces it if it exists. Also stores the gateways and upstream servers that
-    /// `entry` specifies.
+    /// Adds an attachment's line, or replaces it if it exists. Also stores the network's settings that `entry`
+    /// specifies.
     pub(crate) fn set(&mut self, entry: &DnsEntry) {
         // A repair must not undo `cnm drain` or a failed health check.
         let first_causes = ReadinessCauses { is_drained: false, health: entry.first_health };
         let causes = self.causes(&entry.attachment).unwrap_or(first_causes);
         self.remove(&entry.attachment, &entry.addresses);
+        self.internal = entry.internal;
         self.gateways.extend(&entry.servers);
         if let Some(forward) = &entry.forward {
             self.upstream_servers.clone_from(forward);
@@ -116,12 +121,6 @@ impl NetworkFile {
         entry.servers.iter().all(|gateway| self.gateways.contains(gateway))
             && entry.forward.as_ref().is_none_or(|forward| *forward == self.upstream_servers)
             && self.local.iter().any(is_same)
-    }
-
-    /// Whether an attachment has an entry.
-    pub(crate) fn has_attachment(&self, attachment: &AttachmentId) -> bool {
-        let hash = attachment.tag().endpoint;
-        self.local.iter().any(|line| endpoint_hash(line) == hash)
     }
 
     /// Removes the line of `attachment`.
@@ -174,7 +173,7 @@ impl NetworkFile {
 impl fmt::Display for NetworkFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.upstream_servers.is_empty() { "" } else { " " };
-        writeln!(f, "{}{separator}{}", join(&self.gateways), join(&self.upstream_servers))?;
+        writeln!(f, "{}{separator}{}", self.gateways.iter().format(","), self.upstream_servers.iter().format(","))?;
         self.local.iter().try_for_each(|line| writeln!(f, "{line}"))
     }
 }

@@ -5,9 +5,10 @@ use std::fs::File;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
+use itertools::Itertools;
 use model::{AttachmentId, KernelError, KernelNames};
 
-use crate::container_line::{join, parse_addresses};
+use crate::container_line::parse_addresses;
 use crate::directory::{Directory, read, replace};
 
 /// The first item of a file while the engine is being asked.
@@ -56,9 +57,9 @@ impl OwnServers {
         }
         let text = match self {
             Self::Pending(servers) if servers.is_empty() => PENDING.to_owned(),
-            Self::Pending(servers) => format!("{PENDING},{}", join(servers)),
+            Self::Pending(servers) => format!("{PENDING},{}", servers.iter().join(",")),
             Self::Known(servers) if servers.is_empty() => return directory.remove_own_servers(&tag),
-            Self::Known(servers) => join(servers),
+            Self::Known(servers) => servers.iter().join(","),
         };
         replace(&directory.own_servers_path(&tag), &directory.temporary(), &text)
     }

@@ -9,7 +9,7 @@ use model::KernelError;
 use system::user_namespace::is_in_user_namespace;
 
 use crate::directory::{Directory, read, replace};
-use crate::request::ask;
+use crate::resolver::ask;
 
 /// Returns the directories. `rootful` is the default of root's podman, which a rootless resolver must not use.
 pub fn read_podman_directories(rootful: &str) -> Result<Vec<PathBuf>, KernelError> {

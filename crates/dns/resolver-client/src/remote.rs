@@ -2,9 +2,9 @@
 //! The agent reads the names of this host's (local) containers, and writes the names of other hosts' (remote)
 //! containers.
 //!
-//! A network's local containers are listed in its [`NetworkFile`]. Its remote containers are listed in one file for
-//! each *block* of 256 addresses, so that a change rewrites few lines, however many containers a host has. These files
-//! need no lock, because only `overlay-agent` writes them.
+//! A network's local containers are listed in its [`NetworkFile`](crate::NetworkFile). Its remote containers are listed
+//! in one file for each *block* of 256 addresses, so that a change rewrites few lines, however many containers a host
+//! has. These files need no lock, because only `overlay-agent` writes them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,17 +14,11 @@ use model::KernelError;
 
 use crate::container_line::{Container, REMOTE_PREFIX, RemoteEntry, host_of, split_id};
 use crate::directory::{Directory, file_name, list, read, remove_with};
-use crate::network_file::NetworkFile;
 
 /// The lines of one file, by their [`key`].
 type Lines = BTreeMap<String, String>;
 
 impl Directory {
-    /// Reads the file with a network's local containers. `None` if the network has none.
-    pub fn network_file(&self, network: &str) -> Result<Option<NetworkFile>, KernelError> {
-        Ok(self.read(network)?.map(|network| network.file))
-    }
-
     /// Returns a network's local containers, by address.
     pub fn local_containers(&self, network: &str) -> Result<BTreeMap<IpAddr, Container>, KernelError> {
         Ok(self.network_file(network)?.map(|file| file.local_containers()).unwrap_or_default())

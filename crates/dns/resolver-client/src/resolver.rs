@@ -1,15 +1,59 @@
-//! Starts `cnm-resolver`, and notifies it when its input files have changed.
+//! Starts `cnm-resolver`, and sends requests to its control socket.
+//!
+//! A request is a line of text. The response is `ok` or an error message. These are the requests:
+//! - `update TAG`: opens the attachment's DNS sockets, or closes them if the attachment's file is gone. The resolver
+//!   exits if no container is left.
+//! - `update`: like `update TAG`, for all attachments.
+//! - `catch-up`: like `update`, but only if the directory `/run/cnm-dns/networks` or `/run/cnm-dns/sandboxes` has
+//!   changed since the last `catch-up`.
+//! - `check TAG`: checks that the attachment's DNS sockets are open, and that queries reach them.
+//! - `check`: checks only the sockets at the networks' gateway addresses, where the resolver can listen as well.
+//! - `follow NETWORK`: responds when the virtual addresses in that network's containers lead to the replicas that the
+//!   files list.
+//! - `podman`: examines again in which of podman's own networks the containers are.
+//! - `ready`: responds when the DNS sockets in all sandboxes are open.
+//!
+//! The plugins of 0.9.0 send `add TAG` for `update TAG`, and `version` for `ready`.
 
 use std::fs;
+use std::io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, TimedOut};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use model::KernelError;
 use system::daemon::Daemon;
 use system::process::own_path;
 use system::programs;
+use system::socket::{self, Framing};
 
 use crate::directory::{Directory, file_name};
-use crate::request::{OK, PING, PROGRAM, ask};
+
+/// The name of the resolver's binary.
+pub const PROGRAM: &str = "cnm-resolver";
+/// A request without side effects.
+pub const PING: &str = "ready";
+/// The resolver's response to a successful request.
+pub const OK: &str = "ok";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Sends a request to the resolver, and returns its response. Returns `None` if the resolver is not running, or exits
+/// without responding.
+pub(crate) fn ask(directory: &Directory, request: &str) -> Result<Option<String>, KernelError> {
+    let response = UnixStream::connect(directory.socket())
+        .and_then(|stream| socket::ask(&stream, request, Framing::Shutdown, RESPONSE_TIMEOUT));
+    match response {
+        Ok(response) => Ok(Some(response).filter(|response| !response.is_empty())),
+        // ECONNRESET and EPIPE also mean "not running": a killed resolver accepts connections until the kernel has
+        // closed its socket.
+        Err(error) if matches!(error.kind(), NotFound | ConnectionRefused | ConnectionReset | BrokenPipe) => Ok(None),
+        Err(error) if error.kind() == TimedOut => {
+            let message = format!("it has not responded within {} seconds", RESPONSE_TIMEOUT.as_secs());
+            Err(KernelError::new(format!("ask {PROGRAM}"), model::errno::ETIMEDOUT, message))
+        }
+        Err(error) => Err(KernelError::io(format!("ask {PROGRAM}"), &error)),
+    }
+}
 
 /// Finds the binary `cnm-resolver`: in the plugin's directory, or else in `PATH` and the usual system directories.
 pub(crate) fn find_program() -> Result<PathBuf, KernelError> {

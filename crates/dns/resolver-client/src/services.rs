@@ -46,10 +46,6 @@ impl Directory {
         self.path().join("services")
     }
 
-    fn services_path(&self, tag: &str) -> PathBuf {
-        self.services().join(tag)
-    }
-
     /// Whether a container has a virtual address of `network`.
     pub(crate) fn has_services(&self, network: &str) -> Result<bool, KernelError> {
         let hash = OwnerTag::network_hash(network);
@@ -58,7 +54,7 @@ impl Directory {
 
     /// Reads the services of the attachment `tag`. Skips invalid lines.
     pub fn read_services(&self, tag: &str) -> Result<Vec<SavedService>, KernelError> {
-        let text = read(&self.services_path(tag))?.unwrap_or_default();
+        let text = read(&self.services().join(tag))?.unwrap_or_default();
         let keys = HashMap::<_, _>::from_iter(
             text.lines().filter_map(|line| line.split_once('=')).map(|(key, address)| (address, key)),
         );
@@ -84,7 +80,7 @@ impl Directory {
 
     fn replace_services(&self, tag: &str, services: &[SavedService], temporary: &Path) -> Result<(), KernelError> {
         if services.is_empty() {
-            return remove(&self.services_path(tag));
+            return remove(&self.services().join(tag));
         }
         let mut text = String::new();
         for SavedService { name, address: VirtualAddress(address), role } in services {
@@ -93,6 +89,6 @@ impl Directory {
                 text += &format!("{key}={address}\n");
             }
         }
-        replace(&self.services_path(tag), temporary, &text)
+        replace(&self.services().join(tag), temporary, &text)
     }
 }

@@ -4,7 +4,6 @@
 //! port stays free for a DNS server in the container. The nftables table `inet cnm-resolver` in the sandbox redirects
 //! the queries from port 53 to these sockets.
 
-mod interception;
 mod passed_queries;
 mod stateless;
 
@@ -20,8 +19,7 @@ use nf_tables::wire::{
     Value,
 };
 
-pub use self::interception::PASSED_QUERY_SOURCE;
-pub use self::passed_queries::PASSED_QUERY_MARK;
+pub use self::passed_queries::{PASSED_QUERY_MARK, PASSED_QUERY_SOURCE};
 
 /// The nftables table with the DNS redirection rules, in the container's network namespace.
 ///
@@ -91,10 +89,10 @@ pub struct DnsRedirection {
     nft: Nft,
     /// The method that the installed rules use. `None` if the table `inet cnm-resolver` does not exist.
     method: Option<DnsMethod>,
-    /// The address of the runtime's DNS server, if the resolver takes the queries for it.
-    intercepted: Option<IpAddr>,
+    /// The address of the runtime's DNS server, if the resolver takes the queries for it, and passes them on.
+    pub intercepted: Option<IpAddr>,
     /// The redirected addresses outside of the container to which the resolver passes queries on.
-    outside_servers: Vec<IpAddr>,
+    pub outside_servers: Vec<IpAddr>,
 }
 
 impl DnsRedirection {
@@ -106,26 +104,8 @@ impl DnsRedirection {
         let [queries, responses] = stateless::OWN_CHAINS.map(|chain| Request::Chain(TABLE, chain));
         let (nft, view) = Nft::open(&[Request::Table(TABLE), queries, responses])?;
         let method = if view.replies[1..].iter().any(Reply::exists) { DnsMethod::Stateless } else { DnsMethod::Nat };
-        Ok(Self {
-            nft,
-            method: view.replies[0].exists().then_some(method),
-            intercepted: None,
-            outside_servers: Vec::new(),
-        })
-    }
-
-    /// Declares that one of the redirected addresses belongs to the runtime's own DNS server, to which the resolver
-    /// passes queries on.
-    #[must_use]
-    pub fn intercepting(self, server: Option<IpAddr>) -> Self {
-        Self { intercepted: server, ..self }
-    }
-
-    /// Declares which of the redirected addresses belong to a DNS server outside of the container, to which the
-    /// resolver passes queries on.
-    #[must_use]
-    pub fn passing_on_to(self, outside_servers: Vec<IpAddr>) -> Self {
-        Self { outside_servers, ..self }
+        let method = view.replies[0].exists().then_some(method);
+        Ok(Self { nft, method, intercepted: None, outside_servers: Vec::new() })
     }
 
     /// Returns the method that the installed rules use, or `None` if no rules are installed.
@@ -178,8 +158,8 @@ impl DnsRedirection {
         let mut chains = redirecting_chains(method, targets);
         if let Some(socket) = self.intercepted.and_then(|server| targets.get(&server)) {
             // With either method, the first chain has the rules for queries.
-            chains[0].rules.insert(0, interception::exemption_rule());
-            chains.push(interception::waiting_chain(*socket));
+            chains[0].rules.insert(0, passed_queries::source_exemption_rule());
+            chains.push(passed_queries::waiting_chain(*socket));
         }
 
         let mut elements = Vec::new();
@@ -189,7 +169,7 @@ impl DnsRedirection {
         if method == DnsMethod::Nat {
             elements.extend(self.outside_servers.iter().copied().flat_map(passed_queries::nat_elements));
         } else if !self.outside_servers.is_empty() {
-            chains[0].rules.insert(0, passed_queries::exemption_rule());
+            chains[0].rules.insert(0, passed_queries::mark_exemption_rule());
         }
         PrivateTable {
             table: TABLE,

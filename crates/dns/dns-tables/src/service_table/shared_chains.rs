@@ -11,12 +11,6 @@ const RESPONSE_CHAIN: &str = "syn-response";
 /// At priority 100, NAT has given a reply the virtual address as its source.
 const AFTER_NAT: i32 = 101;
 
-pub(super) fn shared_chains() -> Vec<Chain> {
-    let mut chains = translating();
-    chains.extend(observing());
-    chains
-}
-
 fn chain(name: &str, hook: Option<Hook>, rules: Vec<Rule>) -> Chain {
     Chain { table: TABLE, name: name.into(), hook, rules }
 }
@@ -25,8 +19,9 @@ fn tcp() -> Rule {
     Rule::default().l4proto(Protocol::Tcp.number())
 }
 
-/// Returns the chains that translate, refuse and retry connections.
-fn translating() -> Vec<Chain> {
+/// Returns the chains that translate, refuse and retry connections, and the chains that note which flows must move when
+/// a replica leaves, and which IPv6 ports accept connections.
+pub(super) fn shared_chains() -> Vec<Chain> {
     let translate = |family| {
         let rule = Rule::default().family(family).lookup(&[Selector::daddr(family)], &sets(family).services);
         rule.comment("load-balance between the replicas of a service")
@@ -45,6 +40,7 @@ fn translating() -> Vec<Chain> {
         let refusal = Rule::default().refusal().family(family);
         drop_first(refusal.lookup(&[Selector::saddr(family)], &sets(family).retry_addresses), family)
     };
+    let response = Rule::default().syn_or_reset_of_server().verdict(Verdict::Goto(RESPONSE_CHAIN.into()));
 
     vec![
         chain(REFUSE_CHAIN, None, refuse),
@@ -52,6 +48,9 @@ fn translating() -> Vec<Chain> {
         chain("translate", Some(Hook::nat(HookPoint::Output, -99)), Family::BOTH.map(translate).into()),
         chain("untranslated", Some(Hook::OUTPUT), Family::BOTH.map(untranslated).into()),
         chain("retry", Some(Hook::filter(HookPoint::Input, AFTER_NAT)), Family::BOTH.map(retry).into()),
+        chain("note-flows", Some(Hook::filter(HookPoint::Output, 1)), flow_rules()),
+        chain(RESPONSE_CHAIN, None, response_rules()),
+        chain("note-responses", Some(Hook::filter(HookPoint::Input, AFTER_NAT + 1)), vec![response]),
     ]
 }
 
@@ -60,16 +59,6 @@ fn translating() -> Vec<Chain> {
 fn drop_first(refusal: Rule, family: Family) -> Rule {
     let first = refusal.once_per_key(&[Selector::saddr(family), Selector::DPORT], &sets(family).retried);
     first.verdict(Verdict::Drop).comment("drop a replica's first refusal, so that the retry gets one that listens")
-}
-
-/// Returns the chains that note which flows must move when a replica leaves, and which IPv6 ports accept connections.
-fn observing() -> Vec<Chain> {
-    let response = Rule::default().syn_or_reset_of_server().verdict(Verdict::Goto(RESPONSE_CHAIN.into()));
-    vec![
-        chain("note-flows", Some(Hook::filter(HookPoint::Output, 1)), flow_rules()),
-        chain(RESPONSE_CHAIN, None, response_rules()),
-        chain("note-responses", Some(Hook::filter(HookPoint::Input, AFTER_NAT + 1)), vec![response]),
-    ]
 }
 
 fn flow_rules() -> Vec<Rule> {
