@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::forward::pending;
 use crate::inherited_sockets::InheritedSockets;
 use crate::retry;
-use crate::sandboxes::Sandboxes;
+use crate::sandboxes::{Failure, Sandboxes};
 
 /// How long the resolver waits for a CNI plugin to send its request on the control socket.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,14 +59,13 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// binary, this process executes the new binary.
 ///
 /// `inherited` has the open sockets of the resolver that ran before an upgrade.
-pub(crate) async fn serve(directory: Directory, lock: &File, inherited: InheritedSockets) -> io::Result<()> {
+pub(crate) async fn serve(directory: &Directory, lock: &File, inherited: InheritedSockets) -> io::Result<()> {
     let socket = directory.socket();
-    let log = directory.log();
     let listener = retry("create the control socket", || listen(&socket, Replace::Always))?;
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     let (address_sender, mut address_changes) = mpsc::unbounded_channel();
-    let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited, address_sender)));
+    let sandboxes = Rc::new(RefCell::new(Sandboxes::new(inherited, address_sender)));
     // Read the plugins' files only after the socket exists. Otherwise a plugin could change a file that was already
     // read, and find no socket on which to report the change.
     for error in sandboxes.borrow_mut().update_all() {
@@ -129,7 +128,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
         // Ignore errors: the CNI plugin that has sent the request then gets no response, and reports that itself.
         requests.spawn_local(handle_request(stream, Rc::clone(&sandboxes)));
     }
-    let _ = fs::remove_file(log);
+    let _ = fs::remove_file(directory.log());
     fs::remove_file(&socket)
 }
 
@@ -140,7 +139,7 @@ async fn handle_request(mut stream: UnixStream, sandboxes: Rc<RefCell<Sandboxes>
     // Get the PID of the CNI plugin that has sent the request. The path of a container's network namespace may exist
     // only in that plugin's mount namespace, and can then be opened only with the help of this PID.
     let plugin_pid = stream.peer_cred()?.pid();
-    let error = execute(&request, plugin_pid, &sandboxes).await.err();
+    let error = execute(&request, plugin_pid, &sandboxes).await.err().map(|failure| failure.to_string());
     // Let the DNS sockets close before responding. The resolver closes a socket by aborting the task that owns it.
     // Tokio drops an aborted task, and with it the socket, only after the current task has yielded.
     for _ in 0..2 {
@@ -149,10 +148,10 @@ async fn handle_request(mut stream: UnixStream, sandboxes: Rc<RefCell<Sandboxes>
     stream.write_all(error.as_deref().unwrap_or(OK).as_bytes()).await
 }
 
-/// Executes a request; see `crates/dns/resolver-client/src/request.rs`. Other requests and queries go on while it waits
-/// for the rules of virtual addresses.
-async fn execute(request: &str, plugin_pid: Option<i32>, sandboxes: &RefCell<Sandboxes>) -> Result<(), String> {
-    let first_error = |errors: Vec<String>| errors.into_iter().next().map_or(Ok(()), Err);
+/// Executes a request; see `crates/dns/resolver-client/src/resolver.rs`. Other requests and queries go on while it
+/// waits for the rules of virtual addresses.
+async fn execute(request: &str, plugin_pid: Option<i32>, sandboxes: &RefCell<Sandboxes>) -> Result<(), Failure> {
+    let first_error = |errors: Vec<String>| errors.into_iter().next().map_or(Ok(()), |error| Err(error.into()));
     let line = request.trim();
     match line.split_once(' ') {
         Some(("add" | "update", tag)) => {
@@ -168,11 +167,11 @@ async fn execute(request: &str, plugin_pid: Option<i32>, sandboxes: &RefCell<San
         }
         Some(("check", tag)) => {
             let rest = sandboxes.borrow_mut().check(tag, plugin_pid)?;
-            rest.await
+            Ok(rest.await?)
         }
         Some(("follow", network)) => {
-            let services = sandboxes.borrow().services.clone();
-            services.follow_files(network).await
+            let services = Rc::clone(&sandboxes.borrow().services);
+            Ok(services.follow_files(network).await?)
         }
         None if matches!(line, "ready" | "version") => Ok(()),
         None if line == "update" => first_error(sandboxes.borrow_mut().update_all()),
@@ -181,8 +180,8 @@ async fn execute(request: &str, plugin_pid: Option<i32>, sandboxes: &RefCell<San
             sandboxes.borrow_mut().follow_podman_everywhere();
             Ok(())
         }
-        None if line == "check" => sandboxes.borrow_mut().check_gateways(),
-        _ => Err(format!("unknown request {request:?}")),
+        None if line == "check" => Ok(sandboxes.borrow_mut().gateways.check()?),
+        _ => Err(format!("unknown request {request:?}").into()),
     }
 }
 

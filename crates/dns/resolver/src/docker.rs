@@ -15,9 +15,9 @@ use std::os::fd::AsFd;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use linux::Linux;
-use model::{DOCKER_GATEWAY_BRIDGE, Kernel, KernelError, LinkName, Netns};
+use model::{DOCKER_GATEWAY_BRIDGE, Kernel, KernelError, Netns};
 use resolver_client::RESOLVER_ADDRESS;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
@@ -26,6 +26,7 @@ use self::files::SavedNetworks;
 use crate::forward::{Attempt, Exchange, forward};
 use crate::message::{A, Query, first_address};
 use crate::network::NetworkIndex;
+use crate::networks::foreign_addresses::list_on_bridge;
 use crate::upstream::{DNS_PORT, Origin, Upstream};
 
 /// How long the list of a container's other networks is used before it is read again.
@@ -67,17 +68,13 @@ struct Addresses {
     /// The addresses in cnm's networks.
     in_cnms: Vec<Ipv4Addr>,
     /// The addresses in other networks, except Docker's gateway network, with their prefix lengths.
-    in_others: Vec<IpNet>,
+    in_others: Vec<Ipv4Net>,
 }
 
 impl DockerServer {
-    pub(crate) fn new(upstream: &Rc<Upstream>) -> Rc<Self> {
-        Rc::new(Self {
-            upstream: Rc::clone(upstream),
-            addresses: RefCell::default(),
-            had_name: RefCell::default(),
-            is_silent: Cell::new(false),
-        })
+    pub(crate) fn new(upstream: &Rc<Upstream>) -> Self {
+        let upstream = Rc::clone(upstream);
+        Self { upstream, addresses: RefCell::default(), had_name: RefCell::default(), is_silent: Cell::new(false) }
     }
 
     /// Returns the attempt that passes a query on to Docker. `socket` is a socket in the container.
@@ -124,7 +121,7 @@ impl DockerServer {
 
     fn is_known_to_lack(&self, name: &str) -> bool {
         let Some((addresses, _)) = &*self.addresses.borrow() else { return false };
-        let addresses = Vec::from_iter(addresses.in_others.iter().map(IpNet::addr));
+        let addresses = Vec::from_iter(addresses.in_others.iter().map(|address| IpAddr::V4(address.addr())));
         let in_files = SAVED_NETWORKS.with_borrow_mut(|cache| {
             cache.take_if(|(_, read_at)| read_at.elapsed() > FILES_LIFETIME);
             let (networks, _) = cache.get_or_insert_with(|| (SavedNetworks::read(), Instant::now()));
@@ -140,7 +137,7 @@ impl DockerServer {
         let response = self.exchange(&Rc::new(query.with_kind(A)), socket);
 
         // Docker has a reverse name for each address that it has given the container, except in its default network.
-        let others = addresses.in_others.iter().filter_map(|address| as_ipv4(address.addr()));
+        let others = addresses.in_others.iter().map(Ipv4Net::addr);
         let own_addresses = addresses.in_cnms.iter().copied().chain(others);
         let controls = own_addresses.map(|address| self.attempt(&Rc::new(query.reverse(address)), socket)).collect();
         let passed_on = async {
@@ -162,26 +159,21 @@ impl DockerServer {
     }
 }
 
-const fn as_ipv4(address: IpAddr) -> Option<Ipv4Addr> {
-    if let IpAddr::V4(address) = address { Some(address) } else { None }
-}
-
 /// Reads the addresses of the container in which `socket` is. `networks` are its networks of cnm.
 fn read_addresses(socket: &UdpSocket, networks: &[Rc<NetworkIndex>]) -> Result<Addresses, KernelError> {
-    let mut host = Linux::open(None)?;
-    let gateways = match host.link(Netns::Host, &LinkName::Name(DOCKER_GATEWAY_BRIDGE.into()))? {
-        Some(bridge) => host.addresses(Netns::Host, bridge.index)?,
-        None => Vec::new(),
-    };
+    let gateways = list_on_bridge(DOCKER_GATEWAY_BRIDGE)?;
     let addresses = linux::run_in_netns_of(socket.as_fd(), || Linux::open(None)?.all_addresses(Netns::Host));
     let addresses = addresses.map_err(|error| KernelError::io("enter the container", &error))??;
 
     let mut sorted = Addresses::default();
     for (_, address) in addresses {
         let ip = address.addr();
-        let Some(ipv4) = as_ipv4(ip).filter(|ipv4| !ipv4.is_loopback()) else { continue };
+        let IpNet::V4(address) = address else { continue };
+        if ip.is_loopback() {
+            continue;
+        }
         if networks.iter().any(|network| network.has_container_at(ip)) {
-            sorted.in_cnms.push(ipv4);
+            sorted.in_cnms.push(address.addr());
         } else if !gateways.iter().any(|gateway| gateway.contains(&ip)) {
             sorted.in_others.push(address);
         }

@@ -113,12 +113,12 @@ impl Gateways {
         self.listeners.retain(|gateway, _| networks_by_gateway.contains_key(gateway));
         for (&gateway, names) in networks_by_gateway {
             if let Some(listener) = self.listeners.get(&gateway) {
-                listener.set_networks(names.clone());
+                listener.handler.set_networks(names.clone());
                 continue;
             }
 
-            let sockets = Sockets::bind((gateway, port).into(), inherited);
-            match sockets.and_then(|sockets| sockets.listen(self.handler(names))) {
+            let handler = Handler::new(SocketLocation::Gateway, names.clone(), &self.networks, &self.upstream);
+            match Sockets::bind((gateway, port).into(), inherited).and_then(|sockets| sockets.listen(handler)) {
                 Ok(listener) => drop(self.listeners.insert(gateway, listener)),
                 Err(error) if is_temporary(&error) => {
                     return Err(KernelError::io(format!("listen on {gateway}"), &error));
@@ -127,10 +127,6 @@ impl Gateways {
             }
         }
         Ok(())
-    }
-
-    fn handler(&self, names: &[String]) -> Rc<Handler> {
-        Handler::new(SocketLocation::Gateway, names.to_vec(), &self.networks, &self.upstream)
     }
 
     /// Fails if the rules that redirect queries to the gateways' sockets are incomplete.

@@ -19,7 +19,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 
 use self::external::ExternalQuery;
-use self::forwarding::{Forwarding, OwnResponse};
+use self::forwarding::Forwarding;
 use self::limit::{Client, Limit, Permit};
 use self::lookup::{Lookup, Sender, is_in_virtual_domain, look_up};
 use self::own_servers::{MAX_HOLD, OwnServersReader, POLL_INTERVAL};
@@ -42,7 +42,7 @@ const MAX_WAITING: usize = 2 * MAX_SERVICES;
 const MAX_CONNECTIONS: usize = 100;
 
 /// Where the resolver listens for the DNS queries that a [`Handler`] processes.
-#[derive(Debug)]
+#[derive(Debug, strum::EnumIs)]
 pub(crate) enum SocketLocation {
     /// In the network namespace of one container, which has these virtual addresses.
     Sandbox(Rc<SandboxServices>),
@@ -50,15 +50,11 @@ pub(crate) enum SocketLocation {
     Gateway,
 }
 
-impl SocketLocation {
-    const fn is_sandbox(&self) -> bool {
-        matches!(self, Self::Sandbox(..))
-    }
-}
-
-/// The socket on which a query has arrived.
-#[derive(Debug, Clone, Default)]
+/// From whom a query has arrived, and on which socket.
+#[derive(Debug)]
 pub(crate) struct Arrival {
+    pub(crate) peer: SocketAddr,
+    pub(crate) transport: Transport,
     /// The UDP socket, also for a query by TCP. It identifies the network namespace. It is a weak reference, because a
     /// forwarded query must not keep the namespace of a deleted container alive.
     pub(crate) socket: Weak<UdpSocket>,
@@ -81,7 +77,7 @@ pub(crate) struct Handler {
     /// For queries from the host's namespace, `upstream.health` has this information.
     health: HealthByServer,
     own_servers: OwnServersReader,
-    docker: Rc<DockerServer>,
+    docker: DockerServer,
     /// Set only for podman's containers.
     pub(crate) resolv_conf: OnceCell<ContainerResolvConf>,
     /// The DNS server of the container's networks with podman's own driver.
@@ -193,18 +189,12 @@ impl Handler {
     }
 
     /// Decides how to respond to a DNS message.
-    pub(crate) fn reply(&self, message: &[u8], transport: Transport, peer: SocketAddr, arrival: &Arrival) -> Reply {
-        self.decide(message, transport, peer, arrival, PodmanName::NotAsked)
+    pub(crate) fn reply(&self, message: &[u8], arrival: &Arrival) -> Reply {
+        self.decide(message, arrival, PodmanName::NotAsked)
     }
 
-    fn decide(
-        &self,
-        message: &[u8],
-        transport: Transport,
-        peer: SocketAddr,
-        arrival: &Arrival,
-        podman_name: PodmanName,
-    ) -> Reply {
+    fn decide(&self, message: &[u8], arrival: &Arrival, podman_name: PodmanName) -> Reply {
+        let Arrival { peer, transport, .. } = *arrival;
         let Some(networks) = self.networks_of(peer) else { return Reply::Nothing };
         let query = match Query::parse(message, transport) {
             Ok(query) => query,
@@ -227,7 +217,7 @@ impl Handler {
         let asks_podman = podman_name == PodmanName::NotAsked && aardvark.is_some() && Aardvark::may_have_name(&query);
         match (look_up(&query, &networks, sender), aardvark) {
             (Lookup::Pending, _) => self.wait(&query),
-            (lookup, _) if arrival.is_intercepted => self.reply_for_docker(query, lookup, &networks, &arrival.socket),
+            (lookup, _) if arrival.is_intercepted => self.pass_to_docker(query, lookup, &networks, arrival),
             (Lookup::Response(response), _) => Reply::Response(response),
             (Lookup::NoName | Lookup::Unknown, Some(aardvark)) if asks_podman => match self.passed.acquire(None) {
                 Some(permit) => Reply::AskPodman(query, aardvark, permit),
@@ -236,11 +226,8 @@ impl Handler {
             (Lookup::NoName, _) => Reply::Response(query.response(Rcode::NXDOMAIN, &[])),
             (lookup @ (Lookup::OtherRecords | Lookup::Unknown), aardvark) => {
                 let name_exists = lookup == Lookup::OtherRecords;
-                let socket = &arrival.socket;
-                self.reply_for_external_name(
-                    query,
-                    &ExternalQuery { name_exists, networks: &networks, aardvark, sender, peer, socket },
-                )
+                let external = ExternalQuery { name_exists, networks: &networks, aardvark, sender, arrival };
+                self.reply_for_external_name(query, &external)
             }
         }
     }
@@ -253,21 +240,14 @@ impl Handler {
     }
 
     /// Waits for the response that a `reply` leads to. The other arguments are the same as for [`Self::reply`].
-    pub(crate) async fn complete(
-        &self,
-        mut reply: Reply,
-        message: &[u8],
-        transport: Transport,
-        peer: SocketAddr,
-        arrival: &Arrival,
-    ) -> Option<Vec<u8>> {
+    pub(crate) async fn complete(&self, mut reply: Reply, message: &[u8], arrival: &Arrival) -> Option<Vec<u8>> {
         let mut podman_name = PodmanName::NotAsked;
         let start = Instant::now();
         loop {
             match reply {
                 Reply::Nothing => return None,
                 Reply::Response(response) => return Some(response),
-                Reply::Forward(forwarding) => return Some(forwarding.response().await),
+                Reply::Forward(forwarding) => return Some(forwarding.response(&self.docker, &arrival.socket).await),
                 Reply::Refuse(query, rcode, records, _permit) => {
                     for (list, container) in records {
                         list.save_refusal(container, &query.name).await;
@@ -282,18 +262,13 @@ impl Handler {
                 Reply::Hold(_) if start.elapsed() > MAX_HOLD => return None,
                 Reply::Hold(_permit) => sleep(POLL_INTERVAL).await,
             }
-            reply = self.decide(message, transport, peer, arrival, podman_name);
+            reply = self.decide(message, arrival, podman_name);
         }
     }
 
     /// Handles a query that a container has sent to Docker's DNS server, which takes the place of the upstream servers.
-    fn reply_for_docker(
-        &self,
-        query: Query,
-        lookup: Lookup,
-        networks: &[Rc<NetworkIndex>],
-        socket: &Weak<UdpSocket>,
-    ) -> Reply {
+    fn pass_to_docker(&self, query: Query, lookup: Lookup, networks: &[Rc<NetworkIndex>], arrival: &Arrival) -> Reply {
+        let socket = &arrival.socket;
         let name_exists = lookup == Lookup::OtherRecords;
         let lookup =
             if lookup == Lookup::NoName { Lookup::Response(query.response(Rcode::NXDOMAIN, &[])) } else { lookup };
@@ -309,7 +284,7 @@ impl Handler {
         let own_response = match lookup {
             Lookup::Response(response) if is_only_cnms => return Reply::Response(response),
             Lookup::Response(response) => match self.docker.has_other_networks(socket, networks) {
-                Some(true) => Some(OwnResponse { response, docker: Rc::clone(&self.docker), socket: socket.clone() }),
+                Some(true) => Some(response),
                 Some(false) => return Reply::Response(response),
                 None => return Reply::Response(query.response(Rcode::SERVFAIL, &[])),
             },
@@ -381,7 +356,8 @@ mod tests {
             let location = SocketLocation::Sandbox(SandboxServices::new(&networks, unbounded_channel().0));
             let handler = Handler::new(location, names, &networks, &upstream);
             let peer = SocketAddr::from(([127, 0, 0, 1], 4000));
-            let rcode = || match handler.reply(QUERY, Transport::Udp, peer, &Arrival::default()) {
+            let arrival = Arrival { peer, transport: Transport::Udp, socket: Weak::new(), is_intercepted: false };
+            let rcode = || match handler.reply(QUERY, &arrival) {
                 Reply::Response(response) => Some(Rcode::of(&response)),
                 _ => None,
             };

@@ -48,13 +48,13 @@ mod upstream;
 mod worker;
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use model::LockMode;
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
-use resolver_client::Directory;
+use resolver_client::{Directory, PROGRAM};
 use system::lock::try_lock_file;
 use system::log;
 use system::wait::{try_wait_until, wait_until};
@@ -79,15 +79,11 @@ const START_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub fn main() -> ExitCode {
     if let Some(argument) = std::env::args().nth(1) {
         let version = env!("CARGO_PKG_VERSION");
-        println_or_ignore(&format!(
-            "{} {version}: answers the DNS queries of containers. The plugin dnsname starts it; it has no options.",
-            resolver_client::PROGRAM
-        ));
-        return if matches!(argument.as_str(), "--help" | "-h" | "--version" | "-V") {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
-        };
+        let purpose = "answers the DNS queries of containers. The plugin dnsname starts it; it has no options.";
+        // Unlike `println!`, this does not panic if the write fails, for example on a closed pipe.
+        let _ = writeln!(io::stdout(), "{PROGRAM} {version}: {purpose}");
+        let is_known = matches!(argument.as_str(), "--help" | "-h" | "--version" | "-V");
+        return if is_known { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     match run() {
         Ok(()) => ExitCode::SUCCESS,
@@ -96,11 +92,6 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Prints a line on stdout. Unlike `println!`, it does not panic if the write fails, for example on a closed pipe.
-fn println_or_ignore(line: &str) {
-    let _ = io::Write::write_all(&mut io::stdout(), format!("{line}\n").as_bytes());
 }
 
 /// Runs a step of the resolver's start, and repeats it for a moment if it fails. During an upgrade, an exit would close
@@ -115,12 +106,6 @@ fn retry<T>(what: &str, mut step: impl FnMut() -> io::Result<T>) -> io::Result<T
         });
     }
     outcome
-}
-
-/// Takes the lock that keeps a second resolver from running. Returns `false` if another resolver holds the lock, and
-/// does not exit in time.
-fn take_lock(file: &File) -> io::Result<bool> {
-    try_wait_until(END_TIMEOUT, LOCK_INTERVAL, || try_lock_file(file, LockMode::Exclusive))
 }
 
 fn run() -> io::Result<()> {
@@ -139,8 +124,10 @@ fn run() -> io::Result<()> {
         Some(file) => file,
         None => retry("open the resolver's directory", || File::open(directory.path()))?,
     };
-    if !retry("lock the resolver's directory", || take_lock(&lock_file))? {
-        // Leave the work to the other resolver.
+    // The lock keeps a second resolver from running.
+    let take_lock = || try_wait_until(END_TIMEOUT, LOCK_INTERVAL, || try_lock_file(&lock_file, LockMode::Exclusive));
+    if !retry("lock the resolver's directory", take_lock)? {
+        // Another resolver holds the lock, and has not exited in time. Leave the work to that resolver.
         return Ok(());
     }
 
@@ -152,5 +139,5 @@ fn run() -> io::Result<()> {
         ));
     }
     let runtime = retry("create the event loop", || Builder::new_current_thread().enable_io().enable_time().build())?;
-    LocalSet::new().block_on(&runtime, control::serve(directory, &lock_file, inherited))
+    LocalSet::new().block_on(&runtime, control::serve(&directory, &lock_file, inherited))
 }

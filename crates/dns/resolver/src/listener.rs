@@ -42,17 +42,20 @@ pub(crate) struct Sockets {
     pending: Vec<PendingQuery>,
 }
 
-/// The two tasks that serve a UDP socket and a TCP socket. They are aborted on drop.
+/// The two tasks that serve a UDP socket and a TCP socket.
 pub(crate) struct Listener {
-    handler: Rc<Handler>,
+    pub(crate) handler: Rc<Handler>,
     udp: Rc<UdpSocket>,
     tcp: Rc<TcpListener>,
-    tasks: [JoinHandle<()>; 2],
+    _tasks: [AbortOnDrop; 2],
 }
 
-impl Drop for Listener {
+/// A task that is aborted when this value is dropped.
+pub(crate) struct AbortOnDrop(pub(crate) JoinHandle<()>);
+
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
+        self.0.abort();
     }
 }
 
@@ -65,10 +68,6 @@ impl Listener {
     pub(crate) fn socket(&self) -> Weak<UdpSocket> {
         Rc::downgrade(&self.udp)
     }
-
-    pub(crate) fn set_networks(&self, names: Vec<String>) {
-        self.handler.set_networks(names);
-    }
 }
 
 impl Sockets {
@@ -79,14 +78,8 @@ impl Sockets {
         // 127.0.0.1. So if `address` is a loopback address like 127.0.0.11:253, the TCP socket listens on 127.0.0.1:253
         // instead. cnm's firewall rules redirect the TCP queries there.
         let tcp_address = dns_tables::tcp_socket_address(address);
-        let udp = match inherited.take_udp(address) {
-            Some(socket) => socket,
-            None => std::net::UdpSocket::bind(address)?,
-        };
-        let tcp = match inherited.take_tcp(tcp_address) {
-            Some(listener) => listener,
-            None => std::net::TcpListener::bind(tcp_address)?,
-        };
+        let udp = inherited.take_udp(address).map_or_else(|| std::net::UdpSocket::bind(address), Ok)?;
+        let tcp = inherited.take_tcp(tcp_address).map_or_else(|| std::net::TcpListener::bind(tcp_address), Ok)?;
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         let pending = inherited.take_pending(udp.as_raw_fd());
@@ -97,38 +90,38 @@ impl Sockets {
     pub(crate) fn listen(self, handler: Rc<Handler>) -> io::Result<Listener> {
         let udp = Rc::new(UdpSocket::from_std(self.udp)?);
         let tcp = Rc::new(TcpListener::from_std(self.tcp)?);
-        let arrival =
-            Arrival { socket: Rc::downgrade(&udp), is_intercepted: udp.local_addr()?.port() == INTERCEPTION_PORT };
-        let tasks = [
-            spawn_local(serve_udp(Rc::clone(&udp), arrival.clone(), Rc::clone(&handler), self.pending)),
-            spawn_local(serve_tcp(Rc::clone(&tcp), arrival, Rc::clone(&handler))),
-        ];
-        Ok(Listener { handler, udp, tcp, tasks })
+        let port = udp.local_addr()?.port();
+        let udp_task = spawn_local(serve_udp(Rc::clone(&udp), port, Rc::clone(&handler), self.pending));
+        let tcp_task = spawn_local(serve_tcp(Rc::clone(&tcp), Rc::downgrade(&udp), port, Rc::clone(&handler)));
+        Ok(Listener { handler, udp, tcp, _tasks: [udp_task, tcp_task].map(AbortOnDrop) })
     }
 }
 
 /// Answers the `pending` queries, and then those that arrive on a UDP socket. Each query that must wait gets its
 /// own task.
-async fn serve_udp(socket: Rc<UdpSocket>, arrival: Arrival, handler: Rc<Handler>, pending: Vec<PendingQuery>) {
+async fn serve_udp(socket: Rc<UdpSocket>, port: u16, handler: Rc<Handler>, pending: Vec<PendingQuery>) {
+    let is_intercepted = port == INTERCEPTION_PORT;
     // Dropping the set aborts the queries that are still waiting.
     let mut waiting = JoinSet::new();
-    let mut serve = |message: &[u8], peer: SocketAddr| match handler.reply(message, Transport::Udp, peer, &arrival) {
-        Reply::Nothing => {}
-        Reply::Response(response) => send_or_drop(&socket, &response, peer),
-        reply => {
-            while waiting.try_join_next().is_some() {}
-            let message = message.to_vec();
-            let registration = Registration::new(socket.as_raw_fd(), PendingQuery { peer, message: message.clone() });
-            let handler = Rc::clone(&handler);
-            let arrival = arrival.clone();
-            waiting.spawn_local(async move {
-                let response = handler.complete(reply, &message, Transport::Udp, peer, &arrival).await;
-                if let Some((response, socket)) = response.zip(arrival.socket.upgrade()) {
-                    send_or_drop(&socket, &response, peer);
-                }
-                drop(registration);
-            });
-        }
+    let mut serve = |message: &[u8], peer: SocketAddr| {
+        let arrival = Arrival { peer, transport: Transport::Udp, socket: Rc::downgrade(&socket), is_intercepted };
+        let reply = match handler.reply(message, &arrival) {
+            Reply::Nothing => return,
+            Reply::Response(response) => return send_or_drop(&socket, &response, peer),
+            reply => reply,
+        };
+
+        while waiting.try_join_next().is_some() {}
+        let message = message.to_vec();
+        let registration = Registration::new(socket.as_raw_fd(), PendingQuery { peer, message: message.clone() });
+        let handler = Rc::clone(&handler);
+        waiting.spawn_local(async move {
+            let response = handler.complete(reply, &message, &arrival).await;
+            if let Some((response, socket)) = response.zip(arrival.socket.upgrade()) {
+                send_or_drop(&socket, &response, peer);
+            }
+            drop(registration);
+        });
     };
 
     pending.into_iter().for_each(|query| serve(&query.message, query.peer));
@@ -147,8 +140,9 @@ fn send_or_drop(socket: &UdpSocket, response: &[u8], peer: SocketAddr) {
     let _ = sendto(socket.as_raw_fd(), response, &SockaddrStorage::from(peer), MsgFlags::empty());
 }
 
-/// Accepts TCP connections, and serves each in its own task.
-async fn serve_tcp(listener: Rc<TcpListener>, arrival: Arrival, handler: Rc<Handler>) {
+/// Accepts TCP connections, and serves each in its own task. `socket` is the UDP socket beside the `listener`.
+async fn serve_tcp(listener: Rc<TcpListener>, socket: Weak<UdpSocket>, port: u16, handler: Rc<Handler>) {
+    let is_intercepted = port == INTERCEPTION_PORT;
     // Dropping the set closes all connections.
     let mut connections = JoinSet::new();
     loop {
@@ -159,30 +153,25 @@ async fn serve_tcp(listener: Rc<TcpListener>, arrival: Arrival, handler: Rc<Hand
         while connections.try_join_next().is_some() {}
         let Some(permit) = handler.admit_connection(peer) else { continue };
         let handler = Rc::clone(&handler);
-        let arrival = arrival.clone();
+        let arrival = Arrival { peer, transport: Transport::Tcp, socket: socket.clone(), is_intercepted };
         connections.spawn_local(async move {
             // An error means that the client has closed the connection, or sends no more queries.
-            let _ = serve_connection(stream, peer, &arrival, &handler).await;
+            let _ = serve_connection(stream, &arrival, &handler).await;
             drop(permit);
         });
     }
 }
 
 /// Answers the queries of one TCP connection, one after the other.
-async fn serve_connection(
-    mut stream: TcpStream,
-    peer: SocketAddr,
-    arrival: &Arrival,
-    handler: &Handler,
-) -> io::Result<()> {
+async fn serve_connection(mut stream: TcpStream, arrival: &Arrival, handler: &Handler) -> io::Result<()> {
     loop {
         // Over TCP, each DNS message is preceded by its length in two bytes.
         let length = timeout(IDLE_TIMEOUT, stream.read_u16()).await??;
         let mut query = vec![0; length.into()];
         timeout(IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;
 
-        let reply = handler.reply(&query, Transport::Tcp, peer, arrival);
-        let Some(response) = handler.complete(reply, &query, Transport::Tcp, peer, arrival).await else {
+        let reply = handler.reply(&query, arrival);
+        let Some(response) = handler.complete(reply, &query, arrival).await else {
             return Ok(());
         };
         let length = u16::try_from(response.len()).map_err(io::Error::other)?;

@@ -200,11 +200,7 @@ impl Query {
         let mut message = self.id().to_vec();
         // The flags, and the counts of the four sections.
         message.extend([RECURSION_DESIRED, 1, 0, 0, 0].map(u16::to_be_bytes).as_flattened());
-        for label in name.split('.') {
-            message.push(label.len() as u8);
-            message.extend(label.bytes());
-        }
-        message.push(0);
+        write_name(&mut message, &name);
         message.extend([kind, IN].map(u16::to_be_bytes).as_flattened());
 
         let question_end = message.len();
@@ -289,7 +285,7 @@ impl Query {
 }
 
 /// Returns the address in a response's first answer, if that is an A record for the queried name.
-pub(crate) fn first_address(response: &[u8]) -> Option<IpAddr> {
+pub(crate) fn first_address(response: &[u8]) -> Option<Ipv4Addr> {
     const POINTER_BITS: u8 = 0xc0;
     if read_u16(response, ANCOUNT)? == 0 {
         return None;
@@ -301,7 +297,7 @@ pub(crate) fn first_address(response: &[u8]) -> Option<IpAddr> {
     let fields = record + if is_pointer { 2 } else { name_end - HEADER_LENGTH };
     // The type, the class, the TTL and the data's length take 10 bytes.
     let address: &[u8; 4] = response.get(fields + 10..)?.first_chunk()?;
-    (read_u16(response, fields)? == A).then(|| IpAddr::from(*address))
+    (read_u16(response, fields)? == A).then(|| Ipv4Addr::from(*address))
 }
 
 /// Returns the addresses of all A and AAAA records in a response's answer section, up to the first incomplete record.
@@ -413,13 +409,16 @@ fn write_record(response: &mut Vec<u8>, record: &Record<'_>) {
     match record {
         Record::Address(IpAddr::V4(ip)) => response.extend(ip.octets()),
         Record::Address(IpAddr::V6(ip)) => response.extend(ip.octets()),
-        Record::Name(name) => {
-            // The empty label writes the zero byte that ends the name.
-            for label in name.split('.').chain([""]) {
-                response.push(label.len() as u8);
-                response.extend(label.as_bytes());
-            }
-        }
+        Record::Name(name) => write_name(response, name),
+    }
+}
+
+/// Appends a valid domain name, without compression.
+fn write_name(message: &mut Vec<u8>, name: &str) {
+    // The empty label writes the zero byte that ends the name.
+    for label in name.split('.').chain([""]) {
+        message.push(label.len() as u8);
+        message.extend(label.as_bytes());
     }
 }
 

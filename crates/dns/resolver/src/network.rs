@@ -38,7 +38,7 @@ pub(crate) struct NetworkIndex {
     /// containers have the address, the nearest comes first.
     reverse: HashMap<IpAddr, Vec<(Location, Option<String>)>>,
     /// The addresses of the containers that were connected with the option `preferLocal`, by their endpoint hashes.
-    preferring_local: HashMap<String, Vec<IpAddr>>,
+    pub(crate) preferring_local: HashMap<String, Vec<IpAddr>>,
     /// The addresses and the name of each local container, by its endpoint hash.
     local_names: HashMap<String, Vec<(IpAddr, String)>>,
 }
@@ -166,11 +166,6 @@ impl NetworkIndex {
         (!addresses.is_empty()).then_some(addresses)
     }
 
-    /// Returns the endpoint hash and the addresses of each container that has the option `preferLocal`.
-    pub(crate) const fn preferring_local(&self) -> &HashMap<String, Vec<IpAddr>> {
-        &self.preferring_local
-    }
-
     /// Returns the names of services that `name` can stand for. `api.shop` and `api.dns.podman` are both the service
     /// `api`, so that they have one virtual address.
     pub(crate) fn service_names<'a>(&self, name: &'a str) -> impl Iterator<Item = &'a str> {
@@ -195,10 +190,8 @@ impl NetworkIndex {
 
     /// Returns the addresses for `NAME` or `NAME.NETWORK`.
     fn resolve_container(&self, name: &str) -> Option<&[Address]> {
-        if let Some(addresses) = self.names.get(name) {
-            return Some(addresses);
-        }
-        self.names.get(self.without_network_name(name)?).map(Vec::as_slice)
+        let addresses = self.names.get(name).or_else(|| self.names.get(self.without_network_name(name)?));
+        addresses.map(Vec::as_slice)
     }
 
     /// Whether `name` is a container's name that may also exist in the public DNS, like the alias `example.com`.

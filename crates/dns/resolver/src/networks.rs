@@ -121,11 +121,8 @@ impl Networks {
         let names: Result<HashSet<String>, _> = self.directory.list_networks().map(HashSet::from_iter);
         self.watched.borrow_mut().retain(|name, watched| {
             watched.fresh_until = None;
-            match &names {
-                Ok(names) => names.contains(name),
-                // Keep the network: `get` also notices if it was removed.
-                Err(_) => true,
-            }
+            // After an error, keep the network: `get` also notices if it was removed.
+            names.as_ref().ok().is_none_or(|names| names.contains(name))
         });
     }
 

@@ -18,10 +18,12 @@ pub(crate) mod redirection;
 mod served;
 
 use std::collections::{BTreeSet, HashMap};
+use std::fmt::Display;
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use itertools::Itertools;
 use model::{KernelError, RuntimeResolver};
 use resolver_client::{Directory, ResolvConf, SandboxFile};
 use system::log;
@@ -29,12 +31,10 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use self::redirection::{Redirection, detect_foreign_resolver, in_sandbox};
 use crate::gateways::Gateways;
-use crate::handler::{Handler, SocketLocation};
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
 use crate::networks::{FileVersion, Networks};
-use crate::podman::ContainerResolvConf;
-use crate::services::{SandboxServices, ServiceAttachment, Services};
+use crate::services::{Follower, SandboxServices, ServiceAttachment};
 use crate::upstream::Upstream;
 use crate::worker::Worker;
 use netns_path::find_netns_path;
@@ -49,8 +49,8 @@ pub(crate) struct Sandboxes {
     attachments: HashMap<String, SandboxFile>,
     /// The sandboxes that are served, by the inode of their network namespace.
     served: HashMap<u64, ServedSandbox>,
-    gateways: Gateways,
-    pub(crate) services: Services,
+    pub(crate) gateways: Gateways,
+    pub(crate) services: Rc<Follower>,
     /// The containers whose virtual addresses the last [`Self::update`] has changed.
     changed_services: Vec<Rc<SandboxServices>>,
     /// The sockets taken over from the resolver that ran before an upgrade. The first [`Self::update_all`] reuses or
@@ -71,47 +71,27 @@ pub(crate) struct Sandboxes {
     address_changes: UnboundedSender<u64>,
 }
 
-/// Why the resolver has not updated a sandbox.
-enum Failure {
-    /// The network namespace with this path is deleted, so another attempt would fail, too.
+/// Why the resolver has not updated or checked a sandbox.
+#[derive(Debug, PartialEq, Eq, derive_more::Display, derive_more::From)]
+pub(crate) enum Failure {
+    /// The network namespace with this path is deleted, so another attempt would fail, too. Any other error may be gone
+    /// at the next attempt.
+    #[display("the network namespace {_0} does not exist any more")]
     DeletedNetns(String),
-    /// An error that may be gone at the next attempt.
+    #[from]
+    Kernel(KernelError),
+    #[from(String, &'static str)]
     Other(String),
 }
 
-impl From<String> for Failure {
-    fn from(error: String) -> Self {
-        Self::Other(error)
-    }
-}
-
-impl From<KernelError> for Failure {
-    fn from(error: KernelError) -> Self {
-        Self::Other(error.to_string())
-    }
-}
-
-impl From<Failure> for String {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::DeletedNetns(path) => format!("the network namespace {path} does not exist any more"),
-            Failure::Other(error) => error,
-        }
-    }
-}
-
 impl Sandboxes {
-    pub(crate) fn new(
-        directory: Directory,
-        inherited: InheritedSockets,
-        address_changes: UnboundedSender<u64>,
-    ) -> Self {
+    pub(crate) fn new(inherited: InheritedSockets, address_changes: UnboundedSender<u64>) -> Self {
         let networks = Rc::new(Networks::new(Directory::unlocked()));
         let upstream = Rc::new(Upstream::new(ResolvConf::PATH.into()));
         let gateways = Gateways::new(&networks, &upstream);
         Self {
-            directory,
-            services: Services::start(&networks),
+            directory: Directory::unlocked(),
+            services: Follower::start(&networks),
             changed_services: Vec::new(),
             networks,
             upstream,
@@ -146,7 +126,7 @@ impl Sandboxes {
             && match self.directory.list_networks() {
                 Ok(networks) => networks.is_empty(),
                 Err(error) => {
-                    self.retry_later(&error.to_string());
+                    self.retry_later(&error);
                     false
                 }
             }
@@ -158,9 +138,9 @@ impl Sandboxes {
     }
 
     /// Logs a failure, and requests another call of [`Self::update_all`].
-    fn retry_later(&mut self, error: &str) {
+    fn retry_later(&mut self, error: &impl Display) {
         self.needs_retry = true;
-        if self.logged.insert(error.to_owned()) {
+        if self.logged.insert(error.to_string()) {
             log::warn(format!("cannot update container DNS: {error}; trying again"));
         }
     }
@@ -202,7 +182,7 @@ impl Sandboxes {
         let listed: BTreeSet<String> = match self.directory.list_sandboxes() {
             Ok(listed) => listed.into_iter().collect(),
             Err(error) => {
-                self.retry_later(&error.to_string());
+                self.retry_later(&error);
                 return vec![error.to_string()];
             }
         };
@@ -213,7 +193,8 @@ impl Sandboxes {
         let removed = self.attachments.keys().filter(|tag| !listed.contains(*tag));
         let unserved = listed.iter().filter(|tag| !is_served(tag));
         let tags: BTreeSet<String> = removed.chain(unserved).chain(&self.outdated).cloned().collect();
-        let errors = tags.iter().filter_map(|tag| self.update_attachment(tag, None).err()).collect();
+        let failures = tags.iter().filter_map(|tag| self.update_attachment(tag, None).err());
+        let errors = failures.map(|failure| failure.to_string()).collect();
         self.update_gateways();
         errors
     }
@@ -223,7 +204,7 @@ impl Sandboxes {
     /// the gateway addresses.
     ///
     /// Returns the containers whose virtual addresses are still being written or deleted.
-    pub(crate) fn update(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<Vec<Rc<SandboxServices>>, String> {
+    pub(crate) fn update(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<Vec<Rc<SandboxServices>>, Failure> {
         self.networks.expire();
         let updated = self.update_attachment(tag, plugin_pid);
         self.update_gateways();
@@ -232,14 +213,14 @@ impl Sandboxes {
     }
 
     /// Calls [`Self::apply_sandbox_file`], and plans another attempt if that may help.
-    fn update_attachment(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
+    fn update_attachment(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), Failure> {
         self.outdated.remove(tag);
         let outcome = self.apply_sandbox_file(tag, plugin_pid);
-        if let Err(Failure::Other(error)) = &outcome {
+        if let Err(error @ (Failure::Kernel(_) | Failure::Other(_))) = &outcome {
             self.outdated.insert(tag.to_owned());
             self.retry_later(error);
         }
-        outcome.map_err(String::from)
+        outcome
     }
 
     /// Rereads the sandbox file named `tag`, and opens or closes the sockets in that attachment's sandbox.
@@ -315,9 +296,7 @@ impl Sandboxes {
             attachments.push(ServiceAttachment { tag: tag.clone(), network: attachment.network.clone() });
             runtime_resolver = runtime_resolver.max(attachment.runtime_resolver);
         }
-        let mut networks: Vec<String> = attachments.iter().map(|attachment| attachment.network.clone()).collect();
-        networks.sort();
-        networks.dedup();
+        let networks = attachments.iter().map(|attachment| attachment.network.clone()).sorted().dedup().collect_vec();
         if networks.is_empty() {
             // The sandbox has left its last network. Delete its rules if the namespace still exists.
             let Some(closed) = self.served.remove(&file.inode) else { return Ok(()) };
@@ -335,7 +314,7 @@ impl Sandboxes {
         let path = find_netns_path(file, plugin_pid)?.ok_or_else(|| Failure::DeletedNetns(file.path.clone()))?;
         let indexes = self.networks.get_all(&networks)?;
         // Subscribe before the addresses are read, so that no change is missed.
-        let address_follower = self.start_address_follower(file, &path)?;
+        let address_follower = self.follow_addresses(file, &path)?;
         let mut redirection = Redirection {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
             intercepts: runtime_resolver == RuntimeResolver::Second,
@@ -350,14 +329,12 @@ impl Sandboxes {
             sandbox.handler.set_networks(networks);
             sandbox.redirect(&path, redirection, &mut self.inherited)?;
         } else {
-            let services = self.services.new_sandbox();
-            let location = SocketLocation::Sandbox(Rc::clone(&services));
-            let handler = Handler::new(location, networks, &self.networks, &self.upstream);
-            if podman::is_podmans(file) {
-                handler.resolv_conf.get_or_init(|| ContainerResolvConf::new(file));
-            }
-            let sandbox = ServedSandbox::new(file, &path, redirection, handler, services, &mut self.inherited)?;
-            self.served.insert(file.inode, ServedSandbox { address_follower, ..sandbox });
+            // `None`: this process has no earlier rules or sockets in the sandbox.
+            let installed = redirection.install(&path, None, &mut self.inherited)?;
+            let mut sandbox = ServedSandbox { address_follower, ..self.new_sandbox(file, networks, redirection) };
+            sandbox.listen(installed)?;
+            sandbox.update_aardvark();
+            self.served.insert(file.inode, sandbox);
         }
 
         let sandbox = &self.served[&file.inode];
@@ -388,7 +365,7 @@ impl Sandboxes {
         let outcome =
             self.directory.list_networks().and_then(|names| self.gateways.update(&names, &mut self.inherited));
         if let Err(error) = outcome {
-            self.retry_later(&error.to_string());
+            self.retry_later(&error);
         }
         // A network's cached data may lack a new gateway or container.
         self.needs_retry |= self.networks.has_failed();

@@ -8,6 +8,7 @@ use std::io::{self, Read, Seek, Write};
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
 
+use itertools::Itertools;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 /// A query, and the client that has sent it.
@@ -46,8 +47,7 @@ pub(crate) fn save() -> io::Result<File> {
     let mut text = String::new();
     QUERIES.with_borrow(|queries| {
         for (socket, PendingQuery { peer, message }) in queries.values() {
-            let bytes = Vec::from_iter(message.iter().map(u8::to_string));
-            text += &format!("{socket} {peer} {}\n", bytes.join(" "));
+            text += &format!("{socket} {peer} {}\n", message.iter().join(" "));
         }
     });
     let mut file = File::from(memfd_create(c"pending-queries", MFdFlags::MFD_CLOEXEC)?);

@@ -1,16 +1,16 @@
 //! Handles a query for a name that no container has: forwards it, or refuses it.
 
-use std::net::{IpAddr, SocketAddr};
-use std::rc::{Rc, Weak};
+use std::net::IpAddr;
+use std::os::fd::AsFd;
+use std::rc::Rc;
 
 use resolver_client::{RESOLVER_ADDRESS, attachment_address};
-use tokio::net::UdpSocket;
 
 use super::attempts::is_out_of_reach;
 use super::forwarding::Forwarding;
 use super::lookup::Sender;
 use super::permission::Permission;
-use super::{Handler, Reply};
+use super::{Arrival, Handler, Reply};
 use crate::message::{HTTPS, Query, Rcode, SVCB};
 use crate::network::NetworkIndex;
 use crate::networks::foreign_addresses;
@@ -22,14 +22,12 @@ pub(super) struct ExternalQuery<'a> {
     pub(super) networks: &'a [Rc<NetworkIndex>],
     pub(super) aardvark: Option<Rc<Aardvark>>,
     pub(super) sender: Sender<'a>,
-    pub(super) peer: SocketAddr,
-    /// The socket on which the query has arrived.
-    pub(super) socket: &'a Weak<UdpSocket>,
+    pub(super) arrival: &'a Arrival,
 }
 
 impl Handler {
     pub(super) fn reply_for_external_name(&self, query: Query, external: &ExternalQuery<'_>) -> Reply {
-        let ExternalQuery { name_exists, networks, sender, peer, socket, .. } = *external;
+        let ExternalQuery { name_exists, networks, sender, arrival, .. } = *external;
         let failure = || Reply::Response(query.response(Rcode::SERVFAIL, &[]));
         let own_servers = match self.own_servers.read(&sender.tags()) {
             Ok(Some(servers)) => servers,
@@ -47,11 +45,11 @@ impl Handler {
         let query = Rc::new(query);
         let attempts = match &external.aardvark {
             Some(aardvark) if is_for_podman(aardvark, &query, &permission, &own_servers) => {
-                vec![aardvark.attempt(&query, socket)]
+                vec![aardvark.attempt(&query, &arrival.socket)]
             }
-            _ => self.attempts(&query, &permission, &own_servers, socket),
+            _ => self.attempts(&query, &permission, &own_servers, &arrival.socket),
         };
-        let permit = self.forwarded.acquire(self.client(peer));
+        let permit = self.forwarded.acquire(self.client(arrival.peer));
         // There may be no usable upstream server, for example if the container has only internal networks.
         if attempts.is_empty() {
             let rcode = if name_exists { Rcode::NOERROR } else { self.refusal_code(&permission, external) };
@@ -64,11 +62,8 @@ impl Handler {
         if permit.is_none() {
             return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
         }
-        Reply::Forward(Forwarding {
-            name_exists,
-            lists: permission.lists_with_name,
-            ..Forwarding::new(query, attempts, permit)
-        })
+        let lists = permission.lists_with_name;
+        Reply::Forward(Forwarding { name_exists, lists, ..Forwarding::new(query, attempts, permit) })
     }
 
     /// Returns the response code if no server gets the query.
@@ -96,13 +91,14 @@ impl Handler {
                     || tags.iter().any(|tag| server == attachment_address(tag))
                     || external.networks.iter().any(|network| network.gateways.contains(&server))
                     || aardvark_networks.is_some_and(|networks| networks.servers().any(|own| own == server))
-                    || is_out_of_reach(server, &permission.isolated, external.socket)
+                    || is_out_of_reach(server, &permission.isolated, &external.arrival.socket)
             });
         }
 
         // The servers are unknown. Any other network may lead to one, even a network without container DNS.
-        let Some(socket) = external.socket.upgrade() else { return false };
-        let Ok(addresses) = foreign_addresses::list_at(&socket, external.networks) else { return false };
+        let Some(socket) = external.arrival.socket.upgrade() else { return false };
+        let addresses = linux::run_in_netns_of(socket.as_fd(), || foreign_addresses::list(external.networks));
+        let Ok(Ok(addresses)) = addresses else { return false };
         addresses
             .iter()
             .all(|foreign| aardvark_networks.is_some_and(|networks| networks.contains(foreign.address.addr())))

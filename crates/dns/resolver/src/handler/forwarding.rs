@@ -19,17 +19,11 @@ pub(crate) struct Forwarding {
     /// upstream server's NXDOMAIN becomes an empty response.
     pub(super) name_exists: bool,
     /// The response if Docker does not have the name in another of the container's networks.
-    pub(super) own_response: Option<OwnResponse>,
+    pub(super) own_response: Option<Vec<u8>>,
     /// The allow-lists that have the name.
     pub(super) lists: Vec<Rc<ListWriter>>,
     /// Counts the query against its container's `MAX_FORWARDED` until this value is dropped.
     pub(super) _permit: Option<Permit>,
-}
-
-pub(super) struct OwnResponse {
-    pub(super) response: Vec<u8>,
-    pub(super) docker: Rc<DockerServer>,
-    pub(super) socket: Weak<UdpSocket>,
 }
 
 impl Forwarding {
@@ -37,10 +31,11 @@ impl Forwarding {
         Self { query, attempts, name_exists: false, own_response: None, lists: Vec::new(), _permit: permit }
     }
 
-    /// Queries the upstream servers, and returns the response for the client.
-    pub(super) async fn response(self) -> Vec<u8> {
-        if let Some(OwnResponse { response, docker, socket }) = self.own_response {
-            match docker.has_name(&self.query, &socket).await {
+    /// Queries the upstream servers, and returns the response for the client. `socket` is a socket in the
+    /// container that has the server `docker`.
+    pub(super) async fn response(self, docker: &DockerServer, socket: &Weak<UdpSocket>) -> Vec<u8> {
+        if let Some(response) = self.own_response {
+            match docker.has_name(&self.query, socket).await {
                 Some(true) => {}
                 Some(false) => return response,
                 None => return self.query.response(Rcode::SERVFAIL, &[]),

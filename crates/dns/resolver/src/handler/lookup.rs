@@ -50,7 +50,7 @@ impl Sender<'_> {
     /// Whether the sender was connected to `network` with the option `preferLocal`. The option belongs to the
     /// attachment, because Docker and podman may share an overlay and differ in it.
     fn prefers_local(self, network: &NetworkIndex) -> bool {
-        let preferring = network.preferring_local();
+        let preferring = &network.preferring_local;
         match self {
             _ if preferring.is_empty() => false,
             Self::Sandbox(services) => services.endpoints_in(network).iter().any(|hash| preferring.contains_key(hash)),
@@ -77,11 +77,8 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], sender: Send
         if !asks_for_address {
             // If the container has a network alias like `example.com`, the public DNS may have records such as MX for
             // that name, so ask the upstream server.
-            return if network.is_public_alias(name) && !is_in_virtual_domain(name) {
-                Lookup::OtherRecords
-            } else {
-                respond(&[])
-            };
+            let is_public = network.is_public_alias(name) && !is_in_virtual_domain(name);
+            return if is_public { Lookup::OtherRecords } else { respond(&[]) };
         }
         // The local container may be in another of the sender's overlays.
         let mut preferring = networks.iter().filter(|network| sender.prefers_local(network));
@@ -126,7 +123,7 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], sender: Send
     }
 
     if let Some(ip) = reverse_address(name) {
-        let service = services.and_then(|services| services.name_of(ip)).filter(|name| is_domain_name(name));
+        let service = services.and_then(|services| services.registry().name_of(ip)).filter(|name| is_domain_name(name));
         if let Some(container) = networks.iter().find_map(|network| network.name_of(ip)).or(service.as_deref()) {
             return match query.kind {
                 PTR | ANY => respond(&[Record::Name(container)]),
@@ -170,8 +167,8 @@ fn choose_service<'a>(
     }
 
     let is_default = |service: &&WantedService<'_>| {
-        service.role == ServiceRole::Default
-            && services.is_some_and(|services| services.role_of(service.network, service.name) == Some(service.role))
+        let saved_role = || services?.registry().role_of(service.network, service.name);
+        service.role == ServiceRole::Default && saved_role() == Some(ServiceRole::Default)
     };
     let chosen = candidates.iter().find(is_default);
     let chosen =
@@ -207,7 +204,8 @@ fn find_known_service<'a>(
             if !network.replicas(service).is_empty() {
                 return Some(wanted);
             }
-            let was_asked_for = services.is_some_and(|services| services.role_of(network, service).is_some());
+            let was_asked_for =
+                services.is_some_and(|services| services.registry().role_of(network, service).is_some());
             if was_asked_for || (has_prefix && has_had_replica(network, service)) {
                 without_replicas = without_replicas.or(Some(wanted));
             }

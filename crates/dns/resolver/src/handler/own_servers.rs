@@ -26,23 +26,19 @@ pub(super) struct OwnServersReader {
 impl OwnServersReader {
     /// Returns the servers of the container whose attachments have these `tags`, or `None` if the query must wait.
     pub(super) fn read(&self, tags: &[String]) -> Result<Option<Vec<IpAddr>>, KernelError> {
-        for tag in tags {
-            match OwnServers::read(tag)? {
-                Some(OwnServers::Known(servers)) => {
-                    self.held_since.set(None);
-                    return Ok(Some(servers));
-                }
-                Some(OwnServers::Pending(first_servers)) => {
-                    let held_since = self.held_since.get().unwrap_or_else(Instant::now);
-                    self.held_since.set(Some(held_since));
-                    // Without any server, the query would go to the host's, which must not learn a private name.
-                    let is_usable = !first_servers.is_empty() && held_since.elapsed() >= MAX_WAIT_FOR_REST;
-                    return Ok(is_usable.then_some(first_servers));
-                }
-                None => {}
+        let saved = tags.iter().find_map(|tag| OwnServers::read(tag).transpose()).transpose()?;
+        match saved.unwrap_or(OwnServers::Known(Vec::new())) {
+            OwnServers::Known(servers) => {
+                self.held_since.set(None);
+                Ok(Some(servers))
+            }
+            OwnServers::Pending(first_servers) => {
+                let held_since = self.held_since.get().unwrap_or_else(Instant::now);
+                self.held_since.set(Some(held_since));
+                // Without any server, the query would go to the host's, which must not learn a private name.
+                let is_usable = !first_servers.is_empty() && held_since.elapsed() >= MAX_WAIT_FOR_REST;
+                Ok(is_usable.then_some(first_servers))
             }
         }
-        self.held_since.set(None);
-        Ok(Some(Vec::new()))
     }
 }

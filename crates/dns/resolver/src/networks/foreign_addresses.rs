@@ -1,7 +1,6 @@
-//! Lists a container's addresses in the networks for which cnm has no container DNS.
+//! Lists the addresses of a container and of the host in the networks for which cnm has no container DNS.
 
 use std::net::IpAddr;
-use std::os::fd::AsFd;
 use std::rc::Rc;
 
 use ipnet::IpNet;
@@ -33,8 +32,11 @@ pub(crate) fn list(networks: &[Rc<NetworkIndex>]) -> Result<Vec<ForeignAddress>,
     Ok(foreign)
 }
 
-/// Like [`list`], in the network namespace of `socket`.
-pub(crate) fn list_at(socket: &impl AsFd, networks: &[Rc<NetworkIndex>]) -> Result<Vec<ForeignAddress>, KernelError> {
-    linux::run_in_netns_of(socket.as_fd(), || list(networks))
-        .map_err(|error| KernelError::io("enter the container", &error))?
+/// Lists the addresses of a bridge on the host. The bridge of a network without containers does not exist.
+pub(crate) fn list_on_bridge(bridge: &str) -> Result<Vec<IpNet>, KernelError> {
+    let mut host = Linux::open(None)?;
+    match host.link(Netns::Host, &LinkName::Name(bridge.to_owned()))? {
+        Some(link) => host.addresses(Netns::Host, link.index),
+        None => Ok(Vec::new()),
+    }
 }

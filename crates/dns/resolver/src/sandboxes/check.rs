@@ -8,14 +8,14 @@ use super::netns_path::find_netns_path;
 use super::{Failure, Sandboxes, podman};
 
 impl Sandboxes {
-    /// Checks that DNS queries in the sandbox of the attachment `tag` can reach a DNS server. Also runs
-    /// [`Self::check_gateways`]. Returns the rest of the check, which examines the virtual addresses.
+    /// Checks that DNS queries in the sandbox of the attachment `tag` can reach a DNS server. Also checks the
+    /// gateways. Returns the rest of the check, which examines the virtual addresses.
     pub(crate) fn check(
         &mut self,
         tag: &str,
         plugin_pid: Option<i32>,
-    ) -> Result<impl Future<Output = Result<(), String>> + use<>, String> {
-        self.check_gateways()?;
+    ) -> Result<impl Future<Output = Result<(), String>> + use<>, Failure> {
+        self.gateways.check()?;
         let file = self.attachments.get(tag).ok_or("cnm-resolver does not know the container; run `cnm repair`")?;
         let sandbox = self.served.get(&file.inode);
         let sandbox =
@@ -24,28 +24,20 @@ impl Sandboxes {
         // If another DNS server was using 127.0.0.11, cnm's resolver does not answer at that address. So check that the
         // other server has not exited.
         if sandbox.redirection.has_foreign_resolver && !self.has_foreign_resolver(file, &path)? {
-            return Err(format!("no DNS server answers at {RESOLVER_ADDRESS} in {}", file.path));
+            return Err(format!("no DNS server answers at {RESOLVER_ADDRESS} in {}", file.path).into());
         }
 
+        let broken = |problem| Err(format!("{problem} in {}; run `cnm repair`", file.path).into());
         if sandbox.method.is_some() && !sandbox.redirection.exists(&path)? {
-            return Err(format!("the firewall rule for DNS queries is missing in {}; run `cnm repair`", file.path));
+            return broken("the firewall rule for DNS queries is missing");
         }
-        let indexes = self.networks.get_all(&sandbox.handler.network_names()).map_err(|error| error.to_string())?;
+        let indexes = self.networks.get_all(&sandbox.handler.network_names())?;
         if podman::find_networks(file, &path, &indexes)? != sandbox.redirection.podman_networks {
-            return Err(format!(
-                "cnm-resolver has missed a change of podman's networks in {}; run `cnm repair`",
-                file.path
-            ));
+            return broken("cnm-resolver has missed a change of podman's networks");
         }
 
         let services = Rc::clone(&sandbox.services);
         let path = file.path.clone();
         Ok(async move { services.check().await.map_err(|error| format!("{error} in {path}; run `cnm repair`")) })
-    }
-
-    /// Checks the nftables rules that redirect DNS queries for the gateway addresses to the resolver. Fails if a rule
-    /// is missing.
-    pub(crate) fn check_gateways(&mut self) -> Result<(), String> {
-        self.gateways.check()
     }
 }

@@ -7,9 +7,9 @@ use model::RuntimeResolver;
 use resolver_client::{SandboxFile, remove_ended_container};
 use system::log;
 
-use super::Sandboxes;
 use super::netns_path::{find_netns_path, may_be_mounted};
 use super::served::{PathView, ServedSandbox};
+use super::{Failure, Sandboxes};
 
 /// How many consecutive calls of `close_abandoned` must find no process in a sandbox before its sockets are closed. A
 /// runtime may need some time between creating the network namespace and starting the container.
@@ -24,7 +24,7 @@ impl Sandboxes {
         self.served.retain(|_, sandbox| {
             sandbox.path_view != PathView::Namespace
                 || sandbox.file.is_at(&sandbox.file.path).unwrap_or_else(|error| {
-                    log_unknown_netns(&error.to_string());
+                    log_unknown_netns(&error.into());
                     true
                 })
         });
@@ -103,6 +103,6 @@ fn is_dockers_temporary_netns(file: &SandboxFile) -> bool {
     file.runtime_resolver != RuntimeResolver::Absent && Path::new(&file.path).starts_with(named_netns::DIRECTORY)
 }
 
-fn log_unknown_netns(error: &str) {
+fn log_unknown_netns(error: &Failure) {
     log::warn(format!("cannot find out whether a container still exists, so its DNS sockets stay open: {error}"));
 }

@@ -11,6 +11,7 @@ use model::errno::is_temporary;
 use resolver_client::SandboxFile;
 use system::file::file_names;
 
+use super::Failure;
 use super::redirection::in_sandbox;
 
 /// Returns a path that opens the network namespace that `file` describes, or `None` if the namespace is deleted. Tries,
@@ -22,7 +23,7 @@ use super::redirection::in_sandbox;
 ///
 /// # Errors
 /// If it is unknown whether the namespace exists.
-pub(super) fn find_netns_path(file: &SandboxFile, plugin_pid: Option<i32>) -> Result<Option<String>, String> {
+pub(super) fn find_netns_path(file: &SandboxFile, plugin_pid: Option<i32>) -> Result<Option<String>, Failure> {
     let in_plugin_mounts = plugin_pid.map(|process| format!("/proc/{process}/root{}", file.path));
     let path = match find_among(file, std::iter::once(file.path.clone()).chain(in_plugin_mounts)) {
         Ok(Some(path)) => Some(path),
@@ -58,22 +59,22 @@ pub(super) fn may_be_mounted(file: &SandboxFile) -> bool {
     processes.iter().any(|process| has_mount(process).unwrap_or_else(|error| is_temporary(&error)))
 }
 
-fn list_processes() -> Result<Vec<String>, String> {
-    file_names(Path::new("/proc")).map_err(|error| format!("cannot list /proc: {error}"))
+fn list_processes() -> Result<Vec<String>, Failure> {
+    file_names(Path::new("/proc")).map_err(|error| format!("cannot list /proc: {error}").into())
 }
 
-fn find_among_processes(file: &SandboxFile) -> Result<Option<String>, String> {
+fn find_among_processes(file: &SandboxFile) -> Result<Option<String>, Failure> {
     find_among(file, list_processes()?.iter().map(|process| format!("/proc/{process}/ns/net")))
 }
 
 /// Returns the first of `paths` that has the inode in `file`. Fails if there is none, but some path cannot be examined.
-fn find_among(file: &SandboxFile, paths: impl Iterator<Item = String>) -> Result<Option<String>, String> {
+fn find_among(file: &SandboxFile, paths: impl Iterator<Item = String>) -> Result<Option<String>, Failure> {
     let mut outcome = Ok(None);
     for path in paths {
         match file.is_at(&path) {
             Ok(true) => return Ok(Some(path)),
             Ok(false) => {}
-            Err(error) => outcome = Err(error.to_string()),
+            Err(error) => outcome = Err(error.into()),
         }
     }
     outcome

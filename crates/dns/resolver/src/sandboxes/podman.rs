@@ -12,11 +12,12 @@ use engine_client::podman::internals::{is_build_netns, is_container_netns};
 use resolver_client::{SandboxFile, attachment_address};
 use tokio::net::UnixDatagram;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::Sandboxes;
 use super::redirection::{Redirection, in_sandbox};
+use super::{Failure, Sandboxes};
+use crate::listener::AbortOnDrop;
 use crate::network::NetworkIndex;
 use crate::networks::foreign_addresses;
 use crate::podman::PodmanNetworks;
@@ -28,15 +29,6 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(10);
 /// The most netlink notifications that are merged into one report.
 const MAX_NOTIFICATIONS: usize = 1000;
 
-/// The task that reports the changes of one sandbox's addresses. It is aborted on drop.
-pub(super) struct AddressFollower(JoinHandle<()>);
-
-impl Drop for AddressFollower {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 /// Whether the sandbox belongs to a container, a pod or a build step of podman.
 pub(super) fn is_podmans(file: &SandboxFile) -> bool {
     is_container_netns(&file.path) || is_build_netns(&file.path)
@@ -47,12 +39,12 @@ pub(super) fn find_networks(
     file: &SandboxFile,
     path: &str,
     networks: &[Rc<NetworkIndex>],
-) -> Result<PodmanNetworks, String> {
+) -> Result<PodmanNetworks, Failure> {
     if !is_podmans(file) {
         return Ok(PodmanNetworks::default());
     }
-    let addresses = in_sandbox(path, || foreign_addresses::list(networks))?;
-    PodmanNetworks::find(&addresses.map_err(|error| error.to_string())?)
+    let addresses = in_sandbox(path, || foreign_addresses::list(networks))??;
+    Ok(PodmanNetworks::find(&addresses)?)
 }
 
 /// Returns the addresses that cnm's drivers have given podman for the networks without a gateway on the host.
@@ -74,11 +66,7 @@ pub(super) fn attachment_addresses(
 
 impl Sandboxes {
     /// Starts to monitor the addresses of a podman sandbox, unless the resolver already listens in it.
-    pub(super) fn start_address_follower(
-        &self,
-        file: &SandboxFile,
-        path: &str,
-    ) -> Result<Option<AddressFollower>, String> {
+    pub(super) fn follow_addresses(&self, file: &SandboxFile, path: &str) -> Result<Option<AbortOnDrop>, Failure> {
         let is_served = self.served.get(&file.inode).is_some_and(|sandbox| !sandbox.listeners.is_empty());
         if is_served || !is_podmans(file) {
             return Ok(None);
@@ -88,7 +76,7 @@ impl Sandboxes {
         let monitor = monitor.and_then(|monitor| UnixDatagram::from_std(monitor.into()));
         let monitor = monitor.map_err(|error| format!("cannot watch the addresses in {path}: {error}"))?;
         let task = report_changes(monitor, file.inode, self.address_changes.clone());
-        Ok(Some(AddressFollower(spawn_local(task))))
+        Ok(Some(AbortOnDrop(spawn_local(task))))
     }
 
     pub(crate) fn follow_podman_everywhere(&mut self) {
@@ -107,7 +95,7 @@ impl Sandboxes {
         }
     }
 
-    fn update_podman_networks(&mut self, inode: u64) -> Result<(), String> {
+    fn update_podman_networks(&mut self, inode: u64) -> Result<(), Failure> {
         let Some(sandbox) = self.served.get_mut(&inode) else { return Ok(()) };
         let Some(socket) = sandbox.listeners.values().find_map(|listener| listener.socket().upgrade()) else {
             return Ok(());
@@ -117,7 +105,7 @@ impl Sandboxes {
         let netns = netns.map_err(|error| format!("cannot open {}: {error}", sandbox.file.path))?;
         let path = format!("/proc/self/fd/{}", netns.as_raw_fd());
 
-        let networks = self.networks.get_all(&sandbox.handler.network_names()).map_err(|error| error.to_string())?;
+        let networks = self.networks.get_all(&sandbox.handler.network_names())?;
         let podman_networks = find_networks(&sandbox.file, &path, &networks)?;
         if podman_networks == sandbox.redirection.podman_networks {
             return Ok(());

@@ -27,6 +27,7 @@ use nix::libc::{EEXIST, RT_SCOPE_HOST};
 
 use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS};
 
+use super::Failure;
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::{INTERCEPTION_PORT, REDIRECTED_PORT, Sockets};
 use crate::podman::PodmanNetworks;
@@ -80,8 +81,10 @@ impl Redirection {
 
     /// Opens the rules of the calling thread's network namespace.
     fn open_rules(&self) -> Result<DnsRedirection, KernelError> {
-        let outside_servers = self.podman_networks.servers().collect();
-        Ok(DnsRedirection::open()?.intercepting(self.intercepted()).passing_on_to(outside_servers))
+        let mut rules = DnsRedirection::open()?;
+        rules.intercepted = self.intercepted();
+        rules.outside_servers = self.podman_networks.servers().collect();
+        Ok(rules)
     }
 
     /// Maps each address that the sandbox may query (the resolver's address and the gateways) to the address of the
@@ -120,7 +123,7 @@ impl Redirection {
         path: &str,
         previous: Option<(&Self, &OpenSockets)>,
         inherited: &mut InheritedSockets,
-    ) -> Result<Installed, String> {
+    ) -> Result<Installed, Failure> {
         if self.has_foreign_resolver {
             add_route(path)?;
         }
@@ -129,16 +132,12 @@ impl Redirection {
         let existing_sockets = previous.map_or(&no_sockets, |(_, existing_sockets)| existing_sockets);
         // Use NAT in a user namespace: there, the kernel refuses nftables rules that rewrite packet headers directly.
         let preferred = if sandbox.is_in_user_namespace() { DnsMethod::Nat } else { DnsMethod::Stateless };
-        let mut install = || {
-            sandbox
-                .run(|| self.install_in_current_netns(existing_sockets, preferred, inherited))
-                .map_err(|error| error.to_string())
-        };
+        let mut install = || sandbox.run(|| self.install_in_current_netns(existing_sockets, preferred, inherited));
 
         let mut installed = install()?;
         if installed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
             // Binding 127.0.0.11 has failed because `lo` is down, as it is after `ip netns add`. Bring it up and retry.
-            apply(path, &[bring_up_loopback()])?.map_err(|error| error.to_string())?;
+            apply(path, &[bring_up_loopback()])??;
             installed = install()?;
         }
         let installed = installed.map_err(|error| format!("cannot listen on {RESOLVER_ADDRESS} in {path}: {error}"))?;
@@ -246,48 +245,40 @@ impl Redirection {
 
     /// Deletes the DNS redirection rules from the sandbox at `path`. Also deletes the route to the resolver's
     /// alternative address, if the sandbox uses that address.
-    pub(crate) fn remove(&self, path: &str) -> Result<(), String> {
-        delete_rules(path)?;
+    pub(crate) fn remove(&self, path: &str) -> Result<(), Failure> {
+        let mut rules = in_sandbox(path, DnsRedirection::open)??;
+        if rules.method().is_some() {
+            rules.delete()?;
+            close_in_background(rules);
+        }
         if self.has_foreign_resolver { delete_route(path) } else { Ok(()) }
     }
 
     /// Whether the sandbox at `path` still has its DNS redirection rules. If the sandbox uses the resolver's
     /// alternative address, also checks that it has a route to that address.
-    pub(crate) fn exists(&self, path: &str) -> Result<bool, String> {
+    pub(crate) fn exists(&self, path: &str) -> Result<bool, Failure> {
         // connect(2) on a UDP socket checks that some route exists, without sending a packet.
         let has_route = || {
             UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
                 .and_then(|socket| socket.connect((ALTERNATIVE_ADDRESS, DNS_PORT)))
                 .is_ok()
         };
-        let exists = in_sandbox(path, || {
+        in_sandbox(path, || {
             let mut rules = self.open_rules()?;
             let Some(method) = rules.method() else { return Ok(false) };
             let Some(targets) = self.targets(method) else { return Ok(false) };
-            let has_rules = rules.is_intact(method, &targets);
-            has_rules.map(|has_rules| has_rules && (!self.has_foreign_resolver || has_route()))
-        });
-        exists?.map_err(|error| error.to_string())
+            Ok(rules.is_intact(method, &targets)? && (!self.has_foreign_resolver || has_route()))
+        })?
     }
 }
 
 /// Runs `work` in the network namespace of a sandbox.
-pub(crate) fn in_sandbox<T>(path: &str, work: impl FnOnce() -> T) -> Result<T, String> {
-    open_sandbox(path)?.run(work).map_err(|error| error.to_string())
+pub(crate) fn in_sandbox<T>(path: &str, work: impl FnOnce() -> T) -> Result<T, Failure> {
+    Ok(open_sandbox(path)?.run(work)?)
 }
 
-fn open_sandbox(path: &str) -> Result<Sandbox, String> {
-    Sandbox::open(path).map_err(|error| format!("cannot open {path}: {error}"))
-}
-
-/// Deletes the DNS redirection rules in the sandbox at `path`.
-fn delete_rules(path: &str) -> Result<(), String> {
-    let mut rules = in_sandbox(path, DnsRedirection::open)?.map_err(|error| error.to_string())?;
-    if rules.method().is_some() {
-        rules.delete().map_err(|error| error.to_string())?;
-        close_in_background(rules);
-    }
-    Ok(())
+fn open_sandbox(path: &str) -> Result<Sandbox, Failure> {
+    Sandbox::open(path).map_err(|error| format!("cannot open {path}: {error}").into())
 }
 
 /// Closes the netfilter socket in another thread. After rules were deleted, close(2) blocks for 10 to 20 ms, which
@@ -303,14 +294,14 @@ fn route() -> Route {
     Route { link: LOOPBACK, scope: Some(RT_SCOPE_HOST), ..Route::new(IpAddr::V4(ALTERNATIVE_ADDRESS).into(), None) }
 }
 
-fn add_route(path: &str) -> Result<(), String> {
+fn add_route(path: &str) -> Result<(), Failure> {
     match apply(path, &[bring_up_loopback(), Change::AddRoute(route())])? {
-        Err(error) if error.errno != EEXIST => Err(error.to_string()),
+        Err(error) if error.errno != EEXIST => Err(error.into()),
         _ => Ok(()),
     }
 }
 
-fn delete_route(path: &str) -> Result<(), String> {
+fn delete_route(path: &str) -> Result<(), Failure> {
     // Ignore the kernel's error: the container may have deleted the route.
     apply(path, &[Change::DeleteRoute(route())]).map(drop)
 }
@@ -323,8 +314,8 @@ const fn bring_up_loopback() -> Change {
 ///
 /// The outer `Result` is an error if the sandbox cannot be opened. The inner `Result` is an error if the kernel refuses
 /// a change; only the first refusal is returned.
-fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, String> {
-    let mut kernel = Linux::open(Some(open_sandbox(path)?)).map_err(|error| error.to_string())?;
+fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Failure> {
+    let mut kernel = Linux::open(Some(open_sandbox(path)?))?;
     Ok(kernel.apply(Netns::Sandbox, changes).into_iter().collect())
 }
 

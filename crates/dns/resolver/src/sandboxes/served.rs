@@ -9,11 +9,13 @@ use dns_tables::DnsMethod;
 use model::KernelError;
 use resolver_client::SandboxFile;
 
-use super::podman::AddressFollower;
+use super::podman::is_podmans;
 use super::redirection::{Installed, Redirection};
-use crate::handler::Handler;
+use super::{Failure, Sandboxes};
+use crate::handler::{Handler, SocketLocation};
 use crate::inherited_sockets::InheritedSockets;
-use crate::listener::Listener;
+use crate::listener::{AbortOnDrop, Listener};
+use crate::podman::ContainerResolvConf;
 use crate::services::{SandboxServices, ServiceAttachment};
 
 /// What the resolver has found at the path of a network namespace when it opened its sockets there.
@@ -62,21 +64,24 @@ pub(super) struct ServedSandbox {
     /// directly.
     pub(super) method: Option<DnsMethod>,
     /// Reports when the container joins or leaves a network. Only podman's containers have one.
-    pub(super) address_follower: Option<AddressFollower>,
+    pub(super) address_follower: Option<AbortOnDrop>,
 }
 
-impl ServedSandbox {
-    pub(super) fn new(
+impl Sandboxes {
+    /// Returns a sandbox without sockets. `names` are the files of its networks.
+    pub(super) fn new_sandbox(
+        &self,
         file: &SandboxFile,
-        path: &str,
+        names: Vec<String>,
         redirection: Redirection,
-        handler: Rc<Handler>,
-        services: Rc<SandboxServices>,
-        inherited: &mut InheritedSockets,
-    ) -> Result<Self, String> {
-        // `None`: this process has no earlier rules or sockets in the sandbox.
-        let installed = redirection.install(path, None, inherited)?;
-        let mut sandbox = Self {
+    ) -> ServedSandbox {
+        let services = self.services.new_sandbox();
+        let location = SocketLocation::Sandbox(Rc::clone(&services));
+        let handler = Handler::new(location, names, &self.networks, &self.upstream);
+        if is_podmans(file) {
+            handler.resolv_conf.get_or_init(|| ContainerResolvConf::new(file));
+        }
+        ServedSandbox {
             file: file.clone(),
             path_view: PathView::of(file),
             scans_without_process: 0,
@@ -86,12 +91,11 @@ impl ServedSandbox {
             redirection,
             method: None,
             address_follower: None,
-        };
-        sandbox.listen(installed)?;
-        sandbox.update_aardvark();
-        Ok(sandbox)
+        }
     }
+}
 
+impl ServedSandbox {
     /// Changes which addresses are redirected. It installs the rules even if nothing has changed, so that `cnm repair`
     /// restores rules that another program has deleted.
     pub(super) fn redirect(
@@ -99,7 +103,7 @@ impl ServedSandbox {
         path: &str,
         redirection: Redirection,
         inherited: &mut InheritedSockets,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         if self.method.is_some() {
             let sockets = self.listeners.keys().copied().collect();
             let installed = redirection.install(path, Some((&self.redirection, &sockets)), inherited)?;
@@ -110,7 +114,7 @@ impl ServedSandbox {
         Ok(())
     }
 
-    fn update_aardvark(&self) {
+    pub(super) fn update_aardvark(&self) {
         self.handler.set_podman_networks(&self.redirection.podman_networks, DnsMethod::passed_query_port(self.method));
     }
 
@@ -121,10 +125,10 @@ impl ServedSandbox {
     }
 
     /// Starts serving the newly opened sockets, and closes the sockets that are not needed any more.
-    fn listen(&mut self, Installed { needed_addresses, new_sockets, method }: Installed) -> Result<(), String> {
-        self.method = method;
-        self.listeners.retain(|address, _| needed_addresses.contains(address));
-        for (address, sockets) in new_sockets {
+    pub(super) fn listen(&mut self, installed: Installed) -> Result<(), Failure> {
+        self.method = installed.method;
+        self.listeners.retain(|address, _| installed.needed_addresses.contains(address));
+        for (address, sockets) in installed.new_sockets {
             let listener = sockets.listen(Rc::clone(&self.handler));
             let listener =
                 listener.map_err(|error| format!("cannot use the DNS sockets in {}: {error}", self.file.path))?;

@@ -30,11 +30,7 @@ fn with_container(test: impl FnOnce(&mut Sandboxes) + Send) {
         symlink(netns, NETNS).unwrap();
         let runtime = Builder::new_current_thread().enable_io().build().unwrap();
         LocalSet::new().block_on(&runtime, async {
-            test(&mut Sandboxes::new(
-                Directory::unlocked(),
-                InheritedSockets::default(),
-                tokio::sync::mpsc::unbounded_channel().0,
-            ));
+            test(&mut Sandboxes::new(InheritedSockets::default(), tokio::sync::mpsc::unbounded_channel().0));
         });
     });
 }

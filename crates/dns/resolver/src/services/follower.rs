@@ -13,10 +13,12 @@ use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use resolver_client::Directory;
 use tokio::sync::Notify;
-use tokio::task::yield_now;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::task::{spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::sandbox::SandboxServices;
+use super::writer;
 use crate::networks::Networks;
 
 /// How often all files are checked, even without a notification. This also repeats failed updates.
@@ -34,19 +36,45 @@ type Watches = BTreeMap<WatchDescriptor, String>;
 
 /// The containers with virtual addresses, and the task that updates them.
 #[derive(Debug)]
-pub(super) struct Follower {
+pub(crate) struct Follower {
     networks: Rc<Networks>,
     sandboxes: RefCell<Vec<Weak<SandboxServices>>>,
     changed: Arc<Notify>,
+    /// The writer's queue.
+    queue: UnboundedSender<Rc<SandboxServices>>,
 }
 
 impl Follower {
-    pub(super) fn new(networks: &Rc<Networks>) -> Rc<Self> {
-        Rc::new(Self { networks: Rc::clone(networks), sandboxes: RefCell::default(), changed: Arc::default() })
+    /// Starts the tasks that keep the rules up to date. They cost nothing until a container has a virtual address.
+    pub(crate) fn start(networks: &Rc<Networks>) -> Rc<Self> {
+        let (queue, queued) = unbounded_channel();
+        let networks = Rc::clone(networks);
+        let follower = Rc::new(Self { networks, sandboxes: RefCell::default(), changed: Arc::default(), queue });
+        spawn_local(Rc::clone(&follower).run());
+        let of_writer = Rc::clone(&follower);
+        spawn_local(writer::run(queued, move |sandbox| of_writer.follow(sandbox)));
+        follower
+    }
+
+    /// Returns the empty list of a new container.
+    pub(crate) fn new_sandbox(&self) -> Rc<SandboxServices> {
+        SandboxServices::new(&self.networks, self.queue.clone())
+    }
+
+    /// Reads the files, and waits until the rules in the containers of a network agree with them.
+    pub(crate) async fn follow_files(&self, network: &str) -> Result<(), String> {
+        self.networks.expire();
+        let mut outcome = Ok(());
+        for sandbox in self.update_all().await {
+            if sandbox.network_names().iter().any(|name| name == network) {
+                outcome = outcome.and(sandbox.wait_for_changes().await);
+            }
+        }
+        outcome
     }
 
     /// Follows the services of a container, unless it does so already or there are none.
-    pub(super) fn follow(&self, sandbox: &Rc<SandboxServices>) {
+    fn follow(&self, sandbox: &Rc<SandboxServices>) {
         let mut sandboxes = self.sandboxes.borrow_mut();
         if !sandbox.is_unused() && sandboxes.iter().all(|known| known.as_ptr() != Rc::as_ptr(sandbox)) {
             sandboxes.push(Rc::downgrade(sandbox));
@@ -55,7 +83,7 @@ impl Follower {
     }
 
     /// Compares each container's services with their replicas. Returns the containers that wait for the writer.
-    pub(super) async fn update_all(&self) -> Vec<Rc<SandboxServices>> {
+    async fn update_all(&self) -> Vec<Rc<SandboxServices>> {
         let sandboxes = self.sandboxes.borrow().clone();
         let mut waiting = Vec::new();
         let mut resumed_at = Instant::now();
@@ -71,7 +99,7 @@ impl Follower {
         waiting
     }
 
-    pub(super) async fn run(self: Rc<Self>) {
+    async fn run(self: Rc<Self>) {
         let mut inotify = None;
         let (sender, receiver) = mpsc::channel();
         let mut watches = None;

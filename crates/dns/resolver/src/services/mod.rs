@@ -16,48 +16,6 @@ mod registry;
 mod sandbox;
 mod writer;
 
-use std::rc::Rc;
-
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::task::spawn_local;
-
-use self::follower::Follower;
+pub(crate) use self::follower::Follower;
 pub(crate) use self::registry::{ServiceAttachment, WantedService};
 pub(crate) use self::sandbox::{Resolution, SandboxServices};
-use crate::networks::Networks;
-
-/// The virtual addresses of all containers.
-#[derive(Debug, Clone)]
-pub(crate) struct Services {
-    networks: Rc<Networks>,
-    follower: Rc<Follower>,
-    queue: UnboundedSender<Rc<SandboxServices>>,
-}
-
-impl Services {
-    /// Starts the tasks that keep the rules up to date. They cost nothing until a container has a virtual address.
-    pub(crate) fn start(networks: &Rc<Networks>) -> Self {
-        let follower = Follower::new(networks);
-        let (queue, queued) = unbounded_channel();
-        spawn_local(Rc::clone(&follower).run());
-        spawn_local(writer::run(queued, Rc::clone(&follower)));
-        Self { networks: Rc::clone(networks), follower, queue }
-    }
-
-    /// Returns the empty list of a new container.
-    pub(crate) fn new_sandbox(&self) -> Rc<SandboxServices> {
-        SandboxServices::new(&self.networks, self.queue.clone())
-    }
-
-    /// Reads the files, and waits until the rules in the containers of a network agree with them.
-    pub(crate) async fn follow_files(&self, network: &str) -> Result<(), String> {
-        self.networks.expire();
-        let mut outcome = Ok(());
-        for sandbox in self.follower.update_all().await {
-            if sandbox.network_names().iter().any(|name| name == network) {
-                outcome = outcome.and(sandbox.wait_for_changes().await);
-            }
-        }
-        outcome
-    }
-}

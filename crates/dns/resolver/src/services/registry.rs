@@ -61,11 +61,11 @@ enum Rules {
 
 /// The services of one container.
 #[derive(Debug, Default)]
-pub(super) struct Registry {
+pub(crate) struct Registry {
     attachments: Vec<Rc<ServiceAttachment>>,
     services: BTreeMap<VirtualAddress, Service>,
     /// Whether the attachments' files lack a change of `services`.
-    is_unsaved: bool,
+    pub(super) is_unsaved: bool,
     /// Whether the kernel may have rules of services that are not in the list.
     has_stale_rules: bool,
     /// The addresses whose routes must be deleted.
@@ -123,7 +123,7 @@ impl Registry {
     }
 
     /// Returns the role of the service `name` of `network`, if the container has it there for good.
-    pub(super) fn role_of(&self, network: &NetworkIndex, name: &str) -> Option<ServiceRole> {
+    pub(crate) fn role_of(&self, network: &NetworkIndex, name: &str) -> Option<ServiceRole> {
         let services = self.services.values().filter(|service| service.name == name && service.is_in(network));
         services.filter(|service| service.has_network()).map(|service| service.role).max()
     }
@@ -143,12 +143,8 @@ impl Registry {
         Some((*address, service))
     }
 
-    pub(super) const fn is_unsaved(&self) -> bool {
-        self.is_unsaved
-    }
-
     /// Returns the name for a reverse lookup of a virtual address.
-    pub(super) fn name_of(&self, ip: IpAddr) -> Option<String> {
+    pub(crate) fn name_of(&self, ip: IpAddr) -> Option<String> {
         let (_, service) = self.services.iter().find(|(address, _)| address.ip(Family::of(ip)) == ip)?;
         Some(if service.has_network() {
             format!("{VIRTUAL_PREFIX}{}", service.qualified_name())
@@ -160,7 +156,8 @@ impl Registry {
     /// Chooses the address of a new service.
     pub(super) fn add(&mut self, networks: Networks<'_>, wanted: WantedService<'_>) -> Result<(), KernelError> {
         let WantedService { name, network, role } = wanted;
-        let Some(attachment) = self.attachment_to(network) else {
+        let attachment = self.attachments.iter().find(|attachment| attachment.network == network.file_name).cloned();
+        let Some(attachment) = attachment else {
             return Err(KernelError::other("add a virtual address", "the container is not in the network"));
         };
         if self.services.len() >= MAX_SERVICES {
@@ -174,10 +171,6 @@ impl Registry {
         self.services.insert(address, Service::new(name.to_owned(), attachment, role, Rules::New));
         self.is_unsaved = true;
         Ok(())
-    }
-
-    fn attachment_to(&self, network: &NetworkIndex) -> Option<Rc<ServiceAttachment>> {
-        self.attachments.iter().find(|attachment| attachment.network == network.file_name).cloned()
     }
 
     /// Drops one service without replicas: rather one that has never had any, and then the one that was not asked for
@@ -208,12 +201,11 @@ impl Registry {
     /// stays there, so that another network's `db` does not stand in for a `db` that is stopped.
     pub(super) fn choose_networks(&mut self, networks: Networks<'_>) {
         for (address, service) in self.services.iter_mut().filter(|(_, service)| !service.has_network()) {
-            let Some((network, name)) = networks.iter().find_map(|network| {
+            let first_with_replica = networks.iter().find_map(|network| {
                 let name = network.service_names(&service.name).find(|name| !network.replicas(name).is_empty())?;
                 Some((network, name.to_owned()))
-            }) else {
-                continue;
-            };
+            });
+            let Some((network, name)) = first_with_replica else { continue };
             let attachment = self.attachments.iter().find(|attachment| attachment.network == network.file_name);
             let Some(attachment) = attachment else { continue };
 
@@ -248,8 +240,9 @@ impl Registry {
         self.outdated(networks).any(|(_, service, _)| !matches!(service.rules, Rules::New))
     }
 
-    pub(super) fn has_outdated_services(&self, networks: Networks<'_>) -> bool {
-        self.outdated(networks).next().is_some()
+    /// Whether the kernel must change.
+    pub(super) fn has_changes(&self, networks: Networks<'_>) -> bool {
+        self.needs_clean_up() || self.outdated(networks).next().is_some()
     }
 
     /// Returns the services whose rules must be written, each with its network.

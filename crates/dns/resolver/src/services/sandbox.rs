@@ -1,16 +1,15 @@
 //! The virtual addresses of one container, as queries and requests see them. A change puts the container into the
 //! writer's queue, and the caller may wait for the container's turns.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::fs::File;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use dns_tables::service_table::{FLOW_TIMEOUT, VirtualService};
+use dns_tables::service_table::FLOW_TIMEOUT;
 use model::KernelError;
-use resolver_client::ServiceRole;
 use system::log;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc::UnboundedSender;
@@ -80,25 +79,30 @@ impl SandboxServices {
         })
     }
 
+    /// Returns the container's list of services. Do not keep it across an `await`.
+    pub(crate) fn registry(&self) -> Ref<'_, Registry> {
+        self.registry.borrow()
+    }
+
     /// Whether the container has no services, and the kernel has nothing of former ones.
     pub(super) fn is_unused(&self) -> bool {
-        let registry = self.registry.borrow();
+        let registry = self.registry();
         registry.is_empty() && !registry.has_failed()
     }
 
     /// Returns the endpoint hashes of the container's attachments to `network`.
     pub(crate) fn endpoints_in(&self, network: &NetworkIndex) -> Vec<String> {
-        let registry = self.registry.borrow();
+        let registry = self.registry();
         let in_network = registry.attachments().filter(|attachment| attachment.network == network.file_name);
         in_network.filter_map(|attachment| Some(attachment.tag.split_once('-')?.1.to_owned())).collect()
     }
 
     pub(crate) fn tags(&self) -> Vec<String> {
-        self.registry.borrow().attachments().map(|attachment| attachment.tag.clone()).collect()
+        self.registry().attachments().map(|attachment| attachment.tag.clone()).collect()
     }
 
     pub(super) fn network_names(&self) -> Vec<String> {
-        self.registry.borrow().attachments().map(|attachment| attachment.network.clone()).collect()
+        self.registry().attachments().map(|attachment| attachment.network.clone()).collect()
     }
 
     /// Returns the container's networks whose files can be read. Do not keep them across an `await`: a change of the
@@ -120,23 +124,13 @@ impl SandboxServices {
         self.socket.replace(socket);
         self.registry.borrow_mut().set_attachments(current)?;
         if current.is_empty() {
-            if self.registry.borrow().needs_clean_up() {
+            if self.registry().needs_clean_up() {
                 self.last_netns.replace(Some(self.open_netns()?));
             }
             self.socket.take();
         }
         self.update();
         Ok(())
-    }
-
-    /// Returns the role of the service `name` of `network`, if the container has its virtual address.
-    pub(crate) fn role_of(&self, network: &NetworkIndex, name: &str) -> Option<ServiceRole> {
-        self.registry.borrow().role_of(network, name)
-    }
-
-    /// Returns the name for a reverse lookup of one of the container's virtual addresses.
-    pub(crate) fn name_of(&self, ip: IpAddr) -> Option<String> {
-        self.registry.borrow().name_of(ip)
     }
 
     /// Returns the virtual address of a service, once it works in the container. `networks` are the container's.
@@ -149,7 +143,7 @@ impl SandboxServices {
             let network = if service.has_failed { None } else { service.network(networks) };
             match service.usable_addresses(address) {
                 Some(addresses) if network.is_none_or(|network| !service.lacks_first_replica(network)) => {
-                    if registry.is_unsaved() && !self.has_just_failed() {
+                    if registry.is_unsaved && !self.has_just_failed() {
                         self.enqueue();
                     }
                     return Resolution::Addresses(addresses);
@@ -185,7 +179,7 @@ impl SandboxServices {
         let indexes = self.indexes();
         let mut registry = self.registry.borrow_mut();
         registry.choose_networks(&indexes);
-        registry.needs_clean_up() || registry.has_outdated_services(&indexes) || !self.checks.borrow().is_empty()
+        registry.has_changes(&indexes) || !self.checks.borrow().is_empty()
     }
 
     fn enqueue(self: &Rc<Self>) {
@@ -210,24 +204,24 @@ impl SandboxServices {
 
     /// Waits until the kernel has the changes that are due now. It does not wait for services that are added meanwhile.
     pub(crate) async fn wait_for_changes(&self) -> Result<(), String> {
-        let last_turn = self.begun_turns.get() + u64::from(self.registry.borrow().needs_clean_up());
+        let last_turn = self.begun_turns.get() + u64::from(self.registry().needs_clean_up());
         while self.is_queued.get() && (*self.ended_turns.borrow() < last_turn || self.has_wrong_rules()) {
             self.wait_for_turn().await;
         }
         match &*self.failure.borrow() {
-            Some((message, _)) if self.registry.borrow().has_failed() => Err(message.clone()),
+            Some((message, _)) if self.registry().has_failed() => Err(message.clone()),
             _ => Ok(()),
         }
     }
 
     pub(super) fn has_wrong_rules(&self) -> bool {
         let indexes = self.indexes();
-        self.registry.borrow().has_wrong_rules(&indexes)
+        self.registry().has_wrong_rules(&indexes)
     }
 
     /// Fails if a rule or route of a service is missing.
     pub(crate) async fn check(self: &Rc<Self>) -> Result<(), String> {
-        if self.registry.borrow().is_empty() {
+        if self.registry().is_empty() {
             return Ok(());
         }
         let (sender, receiver) = oneshot::channel();
@@ -277,9 +271,8 @@ impl SandboxServices {
             return None;
         }
         let indexes = self.indexes();
-        let registry = self.registry.borrow();
-        let has_changes = registry.needs_clean_up() || registry.has_outdated_services(&indexes);
-        if has_changes { None } else { Some((self.checks.take(), registry.expected(&indexes))) }
+        let registry = self.registry();
+        if registry.has_changes(&indexes) { None } else { Some((self.checks.take(), registry.expected(&indexes))) }
     }
 
     /// Ends a turn, and asks for another if changes are left.
@@ -289,11 +282,6 @@ impl SandboxServices {
             self.enqueue();
         }
         self.ended_turns.send_replace(self.begun_turns.get());
-    }
-
-    /// Returns the services with the replicas that their rules have.
-    pub(super) fn installed(&self) -> Vec<VirtualService> {
-        self.registry.borrow().installed()
     }
 
     /// Opens the container's network namespace.

@@ -13,7 +13,6 @@ use model::KernelError;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::spawn_local;
 
-use super::follower::Follower;
 use super::kernel::delete_stale_flows;
 use super::sandbox::SandboxServices;
 use crate::worker::Worker;
@@ -28,8 +27,9 @@ struct Writer {
     used_tables: Vec<ServiceTable>,
 }
 
-/// Serves the containers that arrive in the queue, until the process ends.
-pub(super) async fn run(mut arrivals: UnboundedReceiver<Rc<SandboxServices>>, follower: Rc<Follower>) {
+/// Serves the containers that arrive in the queue, until the process ends. Calls `follow` for each container whose
+/// services may have changed.
+pub(super) async fn run(mut arrivals: UnboundedReceiver<Rc<SandboxServices>>, follow: impl Fn(&Rc<SandboxServices>)) {
     let slow_worker = Rc::new(Worker::new("cnm-conntrack"));
     let (scans, queued_scans) = unbounded_channel();
     spawn_local(scan(queued_scans, Rc::clone(&slow_worker)));
@@ -39,7 +39,7 @@ pub(super) async fn run(mut arrivals: UnboundedReceiver<Rc<SandboxServices>>, fo
     let mut prefers_awaited = false;
     loop {
         while let Ok(sandbox) = arrivals.try_recv() {
-            follower.follow(&sandbox);
+            follow(&sandbox);
             queue.push_back(sandbox);
         }
         if writer.used_tables.len() >= MAX_USED_TABLES || (queue.is_empty() && !writer.used_tables.is_empty()) {
@@ -60,7 +60,7 @@ pub(super) async fn run(mut arrivals: UnboundedReceiver<Rc<SandboxServices>>, fo
         writer.change(&sandbox).await;
         writer.check(&sandbox).await;
         sandbox.end_turn();
-        follower.follow(&sandbox);
+        follow(&sandbox);
         if sandbox.has_stale_flows.get() && !sandbox.has_wrong_rules() {
             sandbox.has_stale_flows.set(false);
             // The receiver lives as long as the process.
@@ -113,7 +113,7 @@ async fn scan(mut arrivals: UnboundedReceiver<Weak<SandboxServices>>, worker: Rc
         batch.dedup_by_key(|sandbox| sandbox.as_ptr());
         for sandbox in batch.drain(..).filter_map(|sandbox| sandbox.upgrade()).filter(|sandbox| !sandbox.is_closed()) {
             let netns = sandbox.open_netns();
-            let services = sandbox.installed();
+            let services = sandbox.registry().installed();
             if let Err(error) = worker.run(move || in_container(netns?, || delete_stale_flows(&services))).await {
                 // The follower asks for another turn, after which the scan is repeated.
                 sandbox.has_stale_flows.set(sandbox.has_stale_flows.get() || error.is_temporary());
