@@ -28,7 +28,7 @@ pub(crate) struct Environment {
 /// or, if none is invalid, all missing variables.
 pub(crate) fn read(command: &str, variable: Lookup<'_>) -> Result<Environment, Error> {
     let text = |name: &str| variable(name).unwrap_or_default();
-    let command = Command::from_text(command).ok_or_else(|| command.to_owned());
+    let command = command.parse::<Command>().map_err(|_| command.to_owned());
     let has_container = matches!(command, Ok(Command::Add | Command::Check | Command::Del));
 
     // Each variable, and whether the command requires it. The error message lists missing variables in this order.

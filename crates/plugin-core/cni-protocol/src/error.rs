@@ -3,8 +3,10 @@
 use std::fmt;
 use std::path::Path;
 
+use strum::{EnumIter, IntoEnumIterator};
+
 /// The `code` of a CNI error. The specification defines the values below 100; plugins may use others.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, EnumIter)]
 pub enum Code {
     /// 1: the plugin does not support the `cniVersion` of the configuration.
     IncompatibleVersion,
@@ -77,21 +79,9 @@ impl Code {
 
 impl From<u32> for Code {
     fn from(number: u32) -> Self {
-        match number {
-            1 => Self::IncompatibleVersion,
-            2 => Self::UnsupportedField,
-            3 => Self::UnknownContainer,
-            4 => Self::InvalidEnvironment,
-            5 => Self::Io,
-            6 => Self::Decoding,
-            7 => Self::InvalidConfig,
-            8 => Self::InvalidNetns,
-            11 => Self::TryAgain,
-            50 => Self::NotAvailable,
-            51 => Self::LimitedConnectivity,
-            999 => Self::Internal,
-            other => Self::Other(other),
-        }
+        // The number alone does not identify the codes that have a `reason`.
+        let mut codes = Self::iter().filter(|code| !matches!(code, Self::MissingInterface | Self::AddressOfOther));
+        codes.find(|code| code.number() == number).unwrap_or(Self::Other(number))
     }
 }
 

@@ -17,22 +17,30 @@ mod parse;
 mod print;
 mod typed;
 
+use derive_more::From;
+use serde::Serialize;
+
 pub use node::Node;
 
 /// A JSON value. Objects keep the order of their keys, and duplicate keys.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, From, Serialize)]
+#[serde(untagged)]
 pub enum Json {
     /// `null`
     Null,
     /// `true` or `false`
+    #[from]
     Bool(bool),
     /// A number.
+    #[from(u64)]
     Number(serde_json::Number),
     /// A string.
+    #[from(String, &str)]
     String(String),
     /// An array.
     Array(Vec<Json>),
     /// An object: its keys and values in the order of the text.
+    #[serde(serialize_with = "print::serialize_members")]
     Object(Vec<(String, Json)>),
 }
 
@@ -43,12 +51,7 @@ impl Json {
         match members.iter().rposition(|(name, _)| same_key(name, key)) {
             Some(last) => {
                 members[last] = (key.to_owned(), value);
-                let mut index = 0;
-                members.retain(|(name, _)| {
-                    let keep = index == last || !same_key(name, key);
-                    index += 1;
-                    keep
-                });
+                members.extract_if(..last, |(name, _)| same_key(name, key)).for_each(drop);
             }
             None => members.push((key.to_owned(), value)),
         }
@@ -66,30 +69,6 @@ impl Json {
         if let Self::Object(members) = self {
             members.retain(|(name, _)| !same_key(name, key));
         }
-    }
-}
-
-impl From<&str> for Json {
-    fn from(text: &str) -> Self {
-        Self::String(text.to_owned())
-    }
-}
-
-impl From<String> for Json {
-    fn from(text: String) -> Self {
-        Self::String(text)
-    }
-}
-
-impl From<bool> for Json {
-    fn from(value: bool) -> Self {
-        Self::Bool(value)
-    }
-}
-
-impl From<u64> for Json {
-    fn from(number: u64) -> Self {
-        Self::Number(number.into())
     }
 }
 

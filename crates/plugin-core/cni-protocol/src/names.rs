@@ -46,27 +46,21 @@ pub fn validate_network_name(name: &str) -> Result<(), Error> {
 /// # Errors
 /// `Code::InvalidEnvironment` if the name is invalid.
 pub fn validate_ifname(name: &str) -> Result<(), Error> {
-    let refuse = |msg: &str| Err(Error::new(Code::InvalidEnvironment, msg));
-    if name.is_empty() {
-        return refuse("interface name is empty");
-    }
-    if name.len() > IFNAME_MAX {
-        return refuse("interface name is too long").map_err(|error| {
-            error.with_details(format!("interface name should be less than {} characters", IFNAME_MAX + 1))
-        });
-    }
-    if name == "." || name == ".." {
-        return refuse("interface name is . or ..");
-    }
-    if name.chars().any(|character| matches!(character, '/' | ':') || character.is_whitespace()) {
-        return refuse("interface name contains / or : or whitespace characters");
-    }
-    if name.contains('%') {
-        return refuse("interface name contains %").map_err(|error| {
-            error.with_details("the kernel would replace %d by a number; give the full name, e.g. eth0")
-        });
-    }
-    Ok(())
+    let (msg, details) = match name {
+        "" => ("interface name is empty", ""),
+        _ if name.len() > IFNAME_MAX => {
+            ("interface name is too long", "interface name should be less than 16 characters")
+        }
+        "." | ".." => ("interface name is . or ..", ""),
+        _ if name.contains(['/', ':']) || name.contains(char::is_whitespace) => {
+            ("interface name contains / or : or whitespace characters", "")
+        }
+        _ if name.contains('%') => {
+            ("interface name contains %", "the kernel would replace %d by a number; give the full name, e.g. eth0")
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::new(Code::InvalidEnvironment, msg).with_details(details))
 }
 
 #[cfg(test)]

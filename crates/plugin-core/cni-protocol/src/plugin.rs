@@ -1,6 +1,6 @@
 //! The trait [`Plugin`], which every CNI plugin implements, and the request that it gets.
 
-use std::fmt;
+use strum::{Display, EnumString, IntoStaticStr};
 
 use crate::json::Json;
 use crate::{AddResult, AttachmentId, Code, Error, Version};
@@ -12,7 +12,8 @@ use crate::{AddResult, AttachmentId, Code, Error, Version};
 pub const REPAIR: &str = "REPAIR";
 
 /// A command of the CNI specification: the value of `CNI_COMMAND`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "UPPERCASE")]
 pub enum Command {
     /// Attaches a container to the network.
     Add,
@@ -29,32 +30,10 @@ pub enum Command {
 }
 
 impl Command {
-    /// All commands.
-    pub const ALL: &'static [Self] = &[Self::Add, Self::Del, Self::Check, Self::Gc, Self::Status, Self::Version];
-
-    /// Parses the value of `CNI_COMMAND`, which is case-sensitive.
-    #[must_use]
-    pub fn from_text(text: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|command| command.as_str() == text)
-    }
-
     /// Returns the value of `CNI_COMMAND`.
     #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Add => "ADD",
-            Self::Del => "DEL",
-            Self::Check => "CHECK",
-            Self::Gc => "GC",
-            Self::Status => "STATUS",
-            Self::Version => "VERSION",
-        }
-    }
-}
-
-impl fmt::Display for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -6,6 +6,8 @@
 
 use std::io;
 
+use itertools::Itertools;
+
 use crate::env::{self, Environment, Lookup};
 use crate::json::{Json, Node};
 use crate::names::validate_network_name;
@@ -118,11 +120,8 @@ pub fn respond(
 /// version.
 fn version_lines(plugin: &dyn Plugin) -> String {
     let name = plugin.name();
-    let versions: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
-    format!(
-        "CNI {name} plugin v{REFERENCE_VERSION}+cnm{OWN_VERSION}\nCNI protocol versions supported: {}\n",
-        versions.join(", ")
-    )
+    let versions = Version::ALL.iter().join(", ");
+    format!("CNI {name} plugin v{REFERENCE_VERSION}+cnm{OWN_VERSION}\nCNI protocol versions supported: {versions}\n")
 }
 
 /// Replies to a command.

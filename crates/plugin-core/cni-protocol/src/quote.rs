@@ -5,6 +5,8 @@
 
 use std::fmt::Write as _;
 
+use itertools::Itertools;
+
 /// Puts `text` in double quotes, with the escapes of Go's `%q`.
 pub(crate) fn quote(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
@@ -36,8 +38,7 @@ pub(crate) fn quote(text: &str) -> String {
 
 /// Quotes a list as Go's `%q` prints a slice of strings: `["a" "b"]`.
 pub(crate) fn quote_list<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
-    let quoted: Vec<String> = texts.into_iter().map(quote).collect();
-    format!("[{}]", quoted.join(" "))
+    format!("[{}]", texts.into_iter().map(quote).join(" "))
 }
 
 #[cfg(test)]

@@ -63,6 +63,14 @@ impl Request {
         self.conf().object("runtimeConfig")
     }
 
+    /// Returns the boolean `key` of `runtimeConfig`, or `false` if it is missing.
+    ///
+    /// # Errors
+    /// `Code::Decoding` if a value has the wrong type.
+    pub fn runtime_flag(&self, key: &str) -> Result<bool, Error> {
+        self.runtime_config()?.map_or(Ok(false), |node| node.flag(key))
+    }
+
     /// Returns the configuration's object `args.cni`, or `None` if it is missing.
     ///
     /// # Errors
@@ -175,15 +183,9 @@ impl Request {
             Some(list) => list.as_list()?,
             None => root.list("cni.dev/attachments")?,
         };
-        entries
-            .iter()
-            .map(|entry| {
-                Ok(AttachmentId::new(
-                    &self.network,
-                    entry.required_text("containerID")?,
-                    entry.required_text("ifname")?,
-                ))
-            })
-            .collect()
+        let parse = |entry: &Node<'_>| {
+            Ok(AttachmentId::new(&self.network, entry.required_text("containerID")?, entry.required_text("ifname")?))
+        };
+        entries.iter().map(parse).collect()
     }
 }

@@ -24,6 +24,11 @@ impl AddResult {
     pub fn interface_of(&self, ip: &Ip) -> Option<&Interface> {
         self.interfaces.get(ip.interface?)
     }
+
+    /// Returns the interfaces that are on the host.
+    pub fn host_interfaces(&self) -> impl Iterator<Item = &Interface> + Clone {
+        self.interfaces.iter().filter(|interface| interface.sandbox.is_empty())
+    }
 }
 
 /// A network interface on the host or in a container's network namespace.
@@ -41,6 +46,20 @@ pub struct Interface {
     pub socket_path: String,
     /// PCI address of the device. Only other projects' plugins set this field. Since CNI 1.1.0.
     pub pci_id: String,
+}
+
+impl Interface {
+    /// Creates the entry for an interface on the host.
+    #[must_use]
+    pub fn on_host(name: impl Into<String>) -> Self {
+        Self { name: name.into(), ..Self::default() }
+    }
+
+    /// Creates the entry for a container's interface. `sandbox` is `CNI_NETNS`.
+    #[must_use]
+    pub fn in_sandbox(name: &str, sandbox: &str) -> Self {
+        Self { name: name.to_owned(), sandbox: sandbox.to_owned(), ..Self::default() }
+    }
 }
 
 /// An IP address of an interface.

@@ -13,7 +13,9 @@ use crate::{Code, Command, Error, Version};
 /// `Code::IncompatibleVersion` if this version does not have the command, or the plugin does not support the version.
 /// `Code::Decoding` if the command is CHECK, GC or STATUS and `text` is not a version.
 pub(crate) fn check_version(command: Command, text: &str) -> Result<Version, Error> {
-    if let Some(since) = available_since(command) {
+    // libcni requires no minimum version for the other commands.
+    if matches!(command, Command::Check | Command::Gc | Command::Status) {
+        let since = if command == Command::Check { Version::V0_4_0 } else { Version::V1_1_0 };
         let config = parse_numbers(text)?;
         if config < parse_numbers(since.as_str())? {
             return Err(incompatible(format!("config version does not allow {command}")));
@@ -29,15 +31,6 @@ pub(crate) fn check_version(command: Command, text: &str) -> Result<Version, Err
         let details = format!("config is {}, plugin supports {list}", quote(text));
         incompatible("incompatible CNI versions".to_owned()).with_details(details)
     })
-}
-
-/// Returns the first CNI version that has the command. `None` if libcni requires no minimum version for the command.
-fn available_since(command: Command) -> Option<Version> {
-    match command {
-        Command::Check => Some(Version::V0_4_0),
-        Command::Gc | Command::Status => Some(Version::V1_1_0),
-        Command::Add | Command::Del | Command::Version => None,
-    }
 }
 
 fn incompatible(msg: String) -> Error {

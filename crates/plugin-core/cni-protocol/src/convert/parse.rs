@@ -4,6 +4,8 @@
 //! keys, and reads fields that are newer than the result's `cniVersion`. It does not compare `ips[].version` ("4" or
 //! "6") with the address's family.
 
+use itertools::Itertools;
+
 use crate::json::Node;
 use crate::{AddResult, Code, Dns, Error, Interface, Ip, Route, Version};
 
@@ -41,8 +43,7 @@ impl Dns {
 fn version_of(node: &Node<'_>, default: Version) -> Result<Version, Error> {
     let Some(text) = node.text("cniVersion")? else { return Ok(default) };
     Version::from_text(text).ok_or_else(|| {
-        let known: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
-        let what = format!("unsupported CNI result version \"{text}\"; expected {}", known.join(", "));
+        let what = format!("unsupported CNI result version \"{text}\"; expected {}", Version::ALL.iter().join(", "));
         Error { code: Code::Decoding, ..node.key_error("cniVersion", what) }
     })
 }

@@ -27,31 +27,25 @@ impl AddResult {
     /// `Code::Internal` if `version` is older than 0.3.0 and the result has no IP address. The reference plugins also
     /// fail in that case.
     pub fn to_json(&self, version: Version) -> Result<Json, Error> {
-        let mut object = Members::new();
+        let mut object = Members::new(version);
         object.text("cniVersion", version.as_str());
-        match version {
-            Version::V0_1_0 | Version::V0_2_0 => self.add_ip4_and_ip6(&mut object)?,
-            Version::V0_3_0 | Version::V0_3_1 | Version::V0_4_0 => {
-                self.add_lists(&mut object, version);
-                object.push("dns", dns_json(&self.dns, version));
-            }
-            Version::V1_0_0 | Version::V1_1_0 => {
-                if !self.dns.is_empty() {
-                    object.push("dns", dns_json(&self.dns, version));
-                }
-                self.add_lists(&mut object, version);
-            }
+        if version < Version::V0_3_0 {
+            self.add_ip4_and_ip6(&mut object)?;
+        } else {
+            self.add_lists(&mut object, version);
+        }
+        if version < Version::V1_0_0 || !self.dns.is_empty() {
+            object.push("dns", dns_json(&self.dns, version));
         }
         Ok(object.finish())
     }
 
-    /// Adds the JSON members of CNI 0.1.0 and 0.2.0: `ip4`, `ip6` and `dns`. `ip4` and `ip6` each hold the first
-    /// address and all routes of their address family. A family without an address is left out, together with its
-    /// routes.
+    /// Adds the JSON members of CNI 0.1.0 and 0.2.0: `ip4` and `ip6`. Each holds the first address and all routes of
+    /// its address family. A family without an address is left out, together with its routes.
     fn add_ip4_and_ip6(&self, object: &mut Members) -> Result<(), Error> {
         for (key, is_ipv4) in [("ip4", true), ("ip6", false)] {
             let Some(ip) = self.ips.iter().find(|ip| ip.address.addr().is_ipv4() == is_ipv4) else { continue };
-            let mut family = Members::new();
+            let mut family = Members::new(Version::V0_2_0);
             family.text("ip", &ip.address.to_string());
             family.address("gateway", ip.gateway);
             let routes = self.routes.iter().filter(|route| route.dst.addr().is_ipv4() == is_ipv4);
@@ -62,7 +56,6 @@ impl AddResult {
         if self.ips.is_empty() {
             return Err(Error::internal("cannot convert: no valid IP addresses"));
         }
-        object.push("dns", dns_json(&self.dns, Version::V0_2_0));
         Ok(())
     }
 
@@ -75,39 +68,26 @@ impl AddResult {
 }
 
 fn interface_json(interface: &Interface, version: Version) -> Json {
-    let mut object = Members::new();
-    let is_v1_1_or_newer = version >= Version::V1_1_0;
-    if version < Version::V1_0_0 {
-        object.text("name", &interface.name);
-        object.nonempty("mac", &interface.mac);
-    } else {
-        object.nonempty("mac", &interface.mac);
-        object.nonzero("mtu", if is_v1_1_or_newer { interface.mtu } else { 0 });
-        object.text("name", &interface.name);
-    }
-
-    if is_v1_1_or_newer {
-        object.nonempty("pciID", &interface.pci_id);
-    }
+    let mut object = Members::new(version);
+    object.text("name", &interface.name);
+    object.nonempty("mac", &interface.mac);
     object.nonempty("sandbox", &interface.sandbox);
-    if is_v1_1_or_newer {
+    if version >= Version::V1_1_0 {
+        object.nonzero("mtu", interface.mtu);
+        object.nonempty("pciID", &interface.pci_id);
         object.nonempty("socketPath", &interface.socket_path);
     }
     object.finish()
 }
 
 fn ip_json(ip: &Ip, version: Version) -> Json {
-    let mut object = Members::new();
-    let index = ip.interface.and_then(|index| u64::try_from(index).ok());
+    let mut object = Members::new(version);
     if version < Version::V1_0_0 {
         object.text("version", if matches!(ip.address, IpNet::V4(_)) { "4" } else { "6" });
-        object.number("interface", index);
     }
+    object.number("interface", ip.interface.and_then(|index| u64::try_from(index).ok()));
     object.text("address", &ip.address.to_string());
     object.address("gateway", ip.gateway);
-    if version >= Version::V1_0_0 {
-        object.number("interface", index);
-    }
     object.finish()
 }
 
@@ -118,60 +98,41 @@ fn ip_json(ip: &Ip, version: Version) -> Json {
 /// keys when they get the result back as `prevResult`: without `table`, for example, they would look for the route in
 /// the wrong routing table.
 fn route_json(route: &Route, version: Version) -> Json {
-    let mut object = Members::new();
-    let Route { dst, gw, mtu, advmss, priority, table, scope } = *route;
-    let table = table.map(u64::from);
-    let scope = scope.map(u64::from);
-
-    if version < Version::V0_3_0 {
-        object.text("dst", &dst.to_string());
-        object.address("gw", gw);
-    } else if version < Version::V1_0_0 {
-        object.text("dst", &dst.to_string());
-        object.address("gw", gw);
-        object.nonzero("mtu", mtu);
-        object.nonzero("advmss", advmss);
-        object.nonzero("priority", priority);
-        object.number("table", table);
-        object.number("scope", scope);
-    } else {
-        object.nonzero("advmss", advmss);
-        object.text("dst", &dst.to_string());
-        object.address("gw", gw);
-        object.nonzero("mtu", mtu);
-        object.nonzero("priority", priority);
-        object.number("scope", scope);
-        object.number("table", table);
+    let mut object = Members::new(version);
+    object.text("dst", &route.dst.to_string());
+    object.address("gw", route.gw);
+    if version >= Version::V0_3_0 {
+        object.nonzero("mtu", route.mtu);
+        object.nonzero("advmss", route.advmss);
+        object.nonzero("priority", route.priority);
+        object.number("table", route.table.map(u64::from));
+        object.number("scope", route.scope.map(u64::from));
     }
     object.finish()
 }
 
 fn dns_json(dns: &Dns, version: Version) -> Json {
-    let mut object = Members::new();
-    if version < Version::V1_0_0 {
-        object.strings("nameservers", &dns.nameservers);
-        object.nonempty("domain", &dns.domain);
-        object.strings("search", &dns.search);
-        object.strings("options", &dns.options);
-    } else {
-        object.nonempty("domain", &dns.domain);
-        object.strings("nameservers", &dns.nameservers);
-        object.strings("options", &dns.options);
-        object.strings("search", &dns.search);
-    }
+    let mut object = Members::new(version);
+    object.strings("nameservers", &dns.nameservers);
+    object.nonempty("domain", &dns.domain);
+    object.strings("search", &dns.search);
+    object.strings("options", &dns.options);
     object.finish()
 }
 
 /// Collects the members of a JSON object. Most methods leave out values that are not set.
-struct Members(Vec<(String, Json)>);
+struct Members {
+    list: Vec<(String, Json)>,
+    version: Version,
+}
 
 impl Members {
-    fn new() -> Self {
-        Self(Vec::with_capacity(4))
+    fn new(version: Version) -> Self {
+        Self { list: Vec::with_capacity(4), version }
     }
 
     fn push(&mut self, key: &str, value: Json) {
-        self.0.push((key.to_owned(), value));
+        self.list.push((key.to_owned(), value));
     }
 
     fn text(&mut self, key: &str, text: &str) {
@@ -210,7 +171,11 @@ impl Members {
         self.list(key, strings.iter().map(|string| Json::from(string.as_str())).collect());
     }
 
-    fn finish(self) -> Json {
-        Json::Object(self.0)
+    /// Returns the object, with its keys in the order of the version.
+    fn finish(mut self) -> Json {
+        if self.version >= Version::V1_0_0 {
+            self.list.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        }
+        Json::Object(self.list)
     }
 }

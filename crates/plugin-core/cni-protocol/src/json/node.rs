@@ -1,7 +1,8 @@
 //! Defines [`Node`], with which the plugins read configurations and results.
 
-use std::collections::HashSet;
 use std::fmt::Display;
+
+use itertools::Itertools;
 
 use super::{Json, same_key};
 use crate::{Code, Error};
@@ -70,27 +71,18 @@ impl<'a> Node<'a> {
     /// Returns all members of this object, like Go when it decodes into a map: keys are case-sensitive, and `null`
     /// values are included. If a key is given twice, the last value wins.
     pub fn entries(&self) -> Result<Vec<(&'a str, Node<'a>)>, Error> {
-        let members = self.members()?;
-        let mut seen = HashSet::new();
-        let mut entries: Vec<_> = members
-            .iter()
-            .rev()
-            .filter(|(key, _)| seen.insert(key.as_str()))
-            .map(|(key, value)| (key.as_str(), self.child(key, value)))
-            .collect();
+        let last_first = self.members()?.iter().rev().unique_by(|(key, _)| key.as_str());
+        let mut entries: Vec<_> = last_first.map(|(key, value)| (key.as_str(), self.child(key, value))).collect();
         entries.reverse();
         Ok(entries)
     }
 
     /// Returns the elements of this list. `null` is an empty list.
     pub fn as_list(&self) -> Result<Vec<Node<'a>>, Error> {
+        let element = |(index, value)| Node { path: format!("{}[{index}]", self.path), value };
         match self.value {
             Json::Null => Ok(Vec::new()),
-            Json::Array(elements) => Ok(elements
-                .iter()
-                .enumerate()
-                .map(|(index, value)| Node { path: format!("{}[{index}]", self.path), value })
-                .collect()),
+            Json::Array(elements) => Ok(elements.iter().enumerate().map(element).collect()),
             Json::Bool(_) | Json::Number(_) | Json::String(_) | Json::Object(_) => Err(self.mistyped("a list")),
         }
     }
