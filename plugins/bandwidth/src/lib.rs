@@ -31,8 +31,7 @@ and subnets in the configuration take precedence.";
         // The limits are set on the host's end of the container's veth pair. `prevResult` may list several host
         // interfaces without saying which one is the veth. So put all their names into `ports`; the crate `lifecycle`
         // finds the veth among them.
-        let on_host = result.interfaces.iter().filter(|link| link.sandbox.is_empty());
-        let ports = on_host.map(|link| link.name.clone()).collect();
+        let ports = result.host_interfaces().map(|link| link.name.clone()).collect();
         // Describe even a container without limits, because an earlier ADD may have set some.
         let shaping = Shaping {
             attachment: attachment.clone(),

@@ -13,6 +13,7 @@ use model::interface::Dad;
 use model::keys::types::{Address, Text};
 use model::keys::{Key, bridge as keys};
 use model::{Backend, Context, Family, Host, Inbound, LinkName, Mac, VlanRange};
+use strum::EnumString;
 
 /// Where a request can specify the container's MAC address. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] = &[MacSource::Arguments, MacSource::ArgsCni, MacSource::RuntimeConfig];
@@ -22,7 +23,8 @@ const VLAN_IDS: std::ops::RangeInclusive<i64> = 1..=4094;
 const DEFAULT_VLAN: u16 = 1;
 
 /// The gateway modes of Docker (`com.docker.network.bridge.gateway_mode_ipv4`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, EnumString)]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum GatewayMode {
     /// `nat`: clients outside of the network reach only published ports, at the host's address.
     Nat,
@@ -118,10 +120,9 @@ impl Bridge {
         let conf = request.conf();
         let default_route = keys::IS_DEFAULT_GATEWAY.read(&conf)?;
         let vlan = keys::VLAN.get(&conf)?.unwrap_or(0);
-        if !(0..=4094).contains(&vlan) {
+        let Ok(vlan @ 0..=4094) = u16::try_from(vlan) else {
             return Err(conf.key_error(keys::VLAN.name, format!("invalid VLAN ID {vlan} (must be between 0 and 4094)")));
-        }
-        let vlan = u16::try_from(vlan).unwrap_or_default();
+        };
 
         let trunk = keys::VLAN_TRUNK.node(&conf)?;
         let internal = keys::INTERNAL.read(&conf)?;
@@ -280,17 +281,11 @@ fn resolve_long_name(host: &dyn Host, name: &str) -> Result<String, Error> {
 }
 
 fn parse_gateway_mode(conf: &Node<'_>, key: &Key<Text>) -> Result<Option<GatewayMode>, Error> {
-    Ok(Some(match key.get(conf)? {
-        None => return Ok(None),
-        Some("nat") => GatewayMode::Nat,
-        Some("nat-unprotected") => GatewayMode::NatUnprotected,
-        Some("routed") => GatewayMode::Routed,
-        Some("isolated") => GatewayMode::Isolated,
-        Some(other) => {
-            let what = format!("unknown gateway mode {other:?}; expected nat, nat-unprotected, routed or isolated");
-            return Err(conf.key_error(key.name, what));
-        }
-    }))
+    let Some(name) = key.get(conf)? else { return Ok(None) };
+    name.parse().map(Some).map_err(|_| {
+        let what = format!("unknown gateway mode {name:?}; expected nat, nat-unprotected, routed or isolated");
+        conf.key_error(key.name, what)
+    })
 }
 
 /// Parses the source address for masqueraded packets from `key`. The address must belong to `family`.

@@ -95,12 +95,12 @@ It also reads the common keys ipam and dns.";
     }
 
     fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let in_sandbox =
-            Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult {
-            interfaces: vec![host_interface(self.bridge.clone()), host_interface(attachment.host_link()), in_sandbox],
-            ..ipam_result
-        };
+        let interfaces = vec![
+            Interface::on_host(&self.bridge),
+            Interface::on_host(attachment.host_link()),
+            Interface::in_sandbox(&attachment.ifname, sandbox),
+        ];
+        let mut result = AddResult { interfaces, ..ipam_result };
         let mut join = Join { port: (!self.stay_down).then(|| attachment.host_link()), ..Join::default() };
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);
@@ -114,7 +114,7 @@ It also reads the common keys ipam and dns.";
             gateways::add_gateways_and_routes(self, &mut result)?;
             join.network = self.gateway_resources(&result);
             if self.vlan != 0 && self.is_gateway {
-                result.interfaces.push(host_interface(self.gateway_device()));
+                result.interfaces.push(Interface::on_host(self.gateway_device()));
             }
 
             join.endpoint = self.endpoint_resources(attachment, &result);
@@ -165,10 +165,6 @@ It also reads the common keys ipam and dns.";
         }
         needs
     }
-}
-
-fn host_interface(name: String) -> Interface {
-    Interface { name, ..Interface::default() }
 }
 
 /// Methods for other drivers that extend a bridge network, like `vxlan-overlay`.

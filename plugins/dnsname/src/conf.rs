@@ -54,20 +54,15 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     let prefers_local = keys::PREFER_LOCAL.read(&conf)?;
 
     let is_add = request.command == Command::Add;
-    let first_health =
-        if is_add && runtime_flag(request, "starting")? { Readiness::Starting } else { Readiness::Ready };
-    let runtime_resolver = if runtime_flag(request, "interceptDns")? {
+    let first_health = if is_add && request.runtime_flag("starting")? { Readiness::Starting } else { Readiness::Ready };
+    let runtime_resolver = if request.runtime_flag("interceptDns")? {
         RuntimeResolver::Second
-    } else if runtime_flag(request, "gatewayOnly")? {
+    } else if request.runtime_flag("gatewayOnly")? {
         RuntimeResolver::First
     } else {
         RuntimeResolver::Absent
     };
     Ok(DnsName { names, domain, internal, endpoint_mode, prefers_local, first_health, runtime_resolver, is_add })
-}
-
-fn runtime_flag(request: &Request, name: &str) -> Result<bool, Error> {
-    request.runtime_config()?.map_or(Ok(false), |node| node.flag(name))
 }
 
 /// Returns all DNS names of the container, without duplicates: its name, its aliases and its short id, each also

@@ -111,7 +111,7 @@ fn is_internal(
     }
     // A default route that does not use the gateway proves nothing: in an internal network, it leads to a container.
     let has_default_route = previous.routes.iter().any(|route| route.dst.prefix_len() == 0);
-    let has_host_link = previous.interfaces.iter().any(|interface| interface.sandbox.is_empty());
+    let has_host_link = previous.host_interfaces().next().is_some();
     if has_host_link && (has_default_route || !gateways.is_empty()) {
         // The main plugin creates policy routing rules only for an internal network.
         return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&attachment.network)));

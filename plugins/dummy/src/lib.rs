@@ -3,13 +3,10 @@
 
 #![forbid(unsafe_code)]
 
-use cni_protocol::{AddResult, Dns, Error, Interface, Request};
+use cni_protocol::{AddResult, Dns, Error, Request};
 use model::configuration::is_deleting;
-use model::interface::{Dad, assign_interface, link_resources};
-use model::{
-    AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network,
-    network_group,
-};
+use model::interface::{Dad, assign_interface, link_resources, single_link_result};
+use model::{AttachmentId, Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Network};
 
 /// A dummy network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,23 +37,16 @@ it. It reads the common keys ipam (required) and dns.";
     }
 
     fn network(&self) -> Network {
-        Network { endpoint_links: EndpointLinks::InSandboxes { kind: "dummy" }, ..Network::default() }
+        Network::in_sandboxes("dummy", Vec::new())
     }
 
     fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
-        let link = LinkSpec {
-            netns: Netns::Sandbox,
-            mac: Some(mac),
-            group: network_group(&attachment.network),
-            ..LinkSpec::new(&attachment.ifname, LinkKind::Dummy)
-        };
+        let link = LinkSpec { mac: Some(mac), ..LinkSpec::in_sandbox(attachment, LinkKind::Dummy) };
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
     fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let interface =
-            Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
+        let mut result = single_link_result(attachment, sandbox, &self.dns, ipam_result);
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
 
         // Skip IPv6 duplicate address detection: a dummy interface has no neighbours that could have the address.

@@ -41,7 +41,7 @@ impl AttachedContainer {
             }
         }
 
-        let host_interface = result.interfaces.iter().find(|interface| interface.sandbox.is_empty());
+        let host_interface = result.host_interfaces().next();
         // If prevResult lists no host interface, as for a macvlan, the container's traffic bypasses the host, so there
         // is no device. Do not call `host_device` in that case: it would look up the host's route to the container, and
         // return that route's unrelated interface.
@@ -85,7 +85,7 @@ pub(crate) fn foreign_port_to_isolate(
         return Ok(None);
     }
     let mut links = Vec::new();
-    for interface in result.interfaces.iter().filter(|interface| interface.sandbox.is_empty()) {
+    for interface in result.host_interfaces() {
         links.extend(host.link(&LinkName::Name(interface.name.clone()))?);
     }
     let Some(bridge) = links.iter().find(|link| matches!(link.kind, LinkKind::Bridge { .. })) else { return Ok(None) };

@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
-use cni_protocol::json::Node;
+use cni_protocol::json::{Json, Node};
 use cni_protocol::{Command, Error, Request};
-use model::configuration::container_name;
-use model::configuration::is_deleting;
+use model::configuration::{container_name, is_deleting};
 use model::keys::firewall as keys;
-use model::{AllowLists, Backend, Context, ForwardingBackend, Ingress};
+use model::{AllowLists, Context, ForwardingBackend, Ingress};
 
 /// The longest name of an iptables chain, in bytes: `XT_EXTENSION_MAXNAMELEN` without the terminating zero.
 const MAX_CHAIN_NAME: usize = 28;
@@ -48,7 +47,8 @@ pub(crate) fn parse(request: &Request, context: &Context<'_>) -> Result<Firewall
     // DEL and GC fall back to the defaults, because an invalid configuration must not prevent the cleanup.
     if is_deleting(request.command) {
         let container_name = container_name(request).unwrap_or_default();
-        return Ok(Firewall { container_name, ..parsed.unwrap_or_default() });
+        let firewall = parsed.or_else(|_| parse_keys(&Node::root(&Json::Null)))?;
+        return Ok(Firewall { container_name, ..firewall });
     }
 
     let mut firewall = parsed?;
@@ -91,43 +91,20 @@ fn parse_keys(conf: &Node<'_>) -> Result<Firewall, Error> {
     })
 }
 
-impl Default for Firewall {
-    fn default() -> Self {
-        Self {
-            forwarding_backend: ForwardingBackend::Auto,
-            ingress: Ingress::Open,
-            accepts_published: None,
-            admin_chain: keys::IPTABLES_ADMIN_CHAIN_NAME.default().into(),
-            zone: keys::FIREWALLD_ZONE.default().into(),
-            foreign_port: ForeignPort::Unchanged,
-            allow_lists: AllowLists::default(),
-            is_add: false,
-            container_name: None,
-        }
-    }
-}
-
 /// Parses the key `backend`. An unknown backend is an error, whereas the reference plugin ignores it.
 fn parse_backend(conf: &Node<'_>) -> Result<ForwardingBackend, Error> {
-    match keys::BACKEND.get(conf)? {
-        None => Ok(ForwardingBackend::Auto),
-        Some("firewalld") => Ok(ForwardingBackend::Firewalld),
-        Some(name) => Backend::from_name(name).map(Into::into).ok_or_else(|| {
-            conf.key_error(keys::BACKEND.name, format!("unknown backend {name:?}; use nftables, iptables or firewalld"))
-        }),
-    }
+    let Some(name) = keys::BACKEND.get(conf)? else { return Ok(ForwardingBackend::Auto) };
+    name.parse().map_err(|_| {
+        conf.key_error(keys::BACKEND.name, format!("unknown backend {name:?}; use nftables, iptables or firewalld"))
+    })
 }
 
 fn parse_ingress(conf: &Node<'_>) -> Result<Ingress, Error> {
-    match keys::INGRESS_POLICY.read(conf)? {
-        "open" => Ok(Ingress::Open),
-        "same-bridge" => Ok(Ingress::SameBridge),
-        "isolated" => Ok(Ingress::Isolated),
-        other => {
-            let what = format!("unknown ingress policy: {other:?}; use open, same-bridge or isolated");
-            Err(conf.key_error(keys::INGRESS_POLICY.name, what))
-        }
-    }
+    let name = keys::INGRESS_POLICY.read(conf)?;
+    name.parse().map_err(|_| {
+        let what = format!("unknown ingress policy: {name:?}; use open, same-bridge or isolated");
+        conf.key_error(keys::INGRESS_POLICY.name, what)
+    })
 }
 
 fn parse_admin_chain<'a>(conf: &Node<'a>) -> Result<&'a str, Error> {

@@ -45,7 +45,7 @@ fn find_bypass(
     host: &dyn Host,
 ) -> Result<Option<String>, Error> {
     let name = &link.name;
-    let is_listed = previous.interfaces.iter().any(|interface| interface.sandbox.is_empty() && interface.name == *name);
+    let is_listed = previous.host_interfaces().any(|interface| interface.name == *name);
     let reason = match link.kind {
         _ if previous.ips.is_empty() => "the container has no IP address".to_owned(),
         _ if link.master != 0 => format!("{name} belongs to a VRF or another master, which hides it from the rules"),

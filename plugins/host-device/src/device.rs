@@ -33,8 +33,7 @@ impl Device {
     /// the name of a device on the kernel's auxiliary bus.
     pub(crate) fn of_request(request: &Request) -> Result<Self, Error> {
         let conf = request.conf();
-        let runtime = request.runtime_config()?;
-        let id = runtime.as_ref().map(|runtime| runtime.text("deviceID")).transpose()?.flatten();
+        let id = request.runtime_config()?.map_or(Ok(None), |runtime| runtime.text("deviceID"))?;
         let mut pci = keys::PCI_BUS_ID.get(&conf)?;
         let mut auxiliary = None;
         if let Some(id) = id {

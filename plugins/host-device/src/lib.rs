@@ -6,10 +6,11 @@
 mod device;
 mod interface_network;
 
-use cni_protocol::{AddResult, Command, Dns, Error, Interface, Request};
+use cni_protocol::{AddResult, Command, Dns, Error, Request};
 use device::Device;
 use interface_network::InterfaceNetwork;
-use model::interface::{Dad, assign_interface, link_resources};
+use model::configuration::is_deleting;
+use model::interface::{Dad, assign_interface, link_resources, single_link_result};
 use model::keys::host_device as keys;
 use model::{AttachmentId, Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Resource, Route};
 
@@ -37,10 +38,7 @@ It also reads the common keys ipam and dns.";
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         // DEL and GC need no configured device: they find the interface by the alias that ADD has set.
-        let device = match request.command {
-            Command::Add | Command::Check | Command::Status => Some(Device::of_request(request)?),
-            Command::Del | Command::Gc | Command::Version => None,
-        };
+        let device = if is_deleting(request.command) { None } else { Some(Device::of_request(request)?) };
         // For a PCI device, its kernel driver shows whether DPDK is used. For any other device, the configuration key
         // `DPDKMode` decides.
         let dpdk_mode = keys::DPDK_MODE.read(&request.conf())?;
@@ -49,17 +47,15 @@ It also reads the common keys ipam and dns.";
             Some(device) if request.command == Command::Add && !uses_dpdk => device.find(context.host)?,
             _ => String::new(),
         };
-        let mut interface_network = None;
-        if keys::USE_INTERFACE_NETWORK.read(&request.conf())? {
-            interface_network = Some(match request.command {
-                Command::Add if uses_dpdk => {
-                    return Err(Error::config("useInterfaceNetwork: a DPDK device has no addresses on the host")
-                        .with_details("remove that key"));
-                }
-                Command::Add => InterfaceNetwork::read(context.host, &name)?,
-                _ => InterfaceNetwork::default(),
-            });
-        }
+        let interface_network = match request.command {
+            _ if !keys::USE_INTERFACE_NETWORK.read(&request.conf())? => None,
+            Command::Add if uses_dpdk => {
+                return Err(Error::config("useInterfaceNetwork: a DPDK device has no addresses on the host")
+                    .with_details("remove that key"));
+            }
+            Command::Add => Some(InterfaceNetwork::read(context.host, &name)?),
+            _ => Some(InterfaceNetwork::default()),
+        };
         let ipam = request.ipam_type()?.map(str::to_owned);
         Ok(Self { name, uses_dpdk, interface_network, ipam, dns: request.dns()? })
     }
@@ -76,8 +72,7 @@ It also reads the common keys ipam and dns.";
 
     fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let link = &attachment.ifname;
-        let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
+        let mut result = single_link_result(attachment, sandbox, &self.dns, ipam_result);
         if let Some(network) = &self.interface_network {
             // The IPAM plugin may return only routes.
             result.ips.iter_mut().for_each(|ip| ip.interface = Some(0));

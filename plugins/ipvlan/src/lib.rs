@@ -6,14 +6,14 @@
 use std::str::FromStr;
 
 use cni_protocol::json::Node;
-use cni_protocol::{AddResult, Command, Dns, Error, Interface, Request};
+use cni_protocol::{AddResult, Command, Dns, Error, Request};
 use model::configuration::{has_slaac, ignore_error_on_delete, mtu};
-use model::interface::{announced_link_resources, assign_interface, without_slaac};
+use model::interface::{announced_link_resources, assign_interface, single_link_result, without_slaac};
 use model::keys::types::Text;
 use model::keys::{Key, ipvlan as keys};
 use model::{
-    AttachmentId, Context, Driver, Endpoint, EndpointLinks, IpvlanFlag, IpvlanMode, Join, LinkKind, LinkLifetime,
-    LinkSpec, Mac, Netns, Network, Parent, SharedResource, network_group,
+    AttachmentId, Context, Driver, Endpoint, IpvlanFlag, IpvlanMode, Join, LinkKind, LinkSpec, Mac, Netns, Network,
+    Parent,
 };
 
 /// An ipvlan network.
@@ -76,34 +76,22 @@ interface, the parent. It also reads the common keys ipam and dns.";
     }
 
     fn network(&self) -> Network {
-        let resources: Vec<_> = self.parent.iter().map(|parent| parent.resource(self.mtu)).collect();
-        // `created_as` is set for a parent like `eth0.10`, a VLAN interface that ADD creates if it is missing.
-        let creates_vlan = matches!(&resources[..], [SharedResource::Parent { created_as: Some(_), .. }]);
-        Network {
-            resources,
-            lifetime: if creates_vlan { LinkLifetime::UntilLastEndpoint } else { LinkLifetime::UntilGc },
-            endpoint_links: EndpointLinks::InSandboxes { kind: "ipvlan" },
-            ..Network::default()
-        }
+        Network::in_sandboxes("ipvlan", self.parent.iter().map(|parent| parent.resource(self.mtu)).collect())
     }
 
     fn endpoint(&self, attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         let link = LinkSpec {
-            netns: Netns::Sandbox,
             parent: self.parent.clone(),
             mtu: self.mtu,
-            group: network_group(&attachment.network),
-            ..LinkSpec::new(&attachment.ifname, LinkKind::Ipvlan { mode: self.mode, flag: self.flag })
+            ..LinkSpec::in_sandbox(attachment, LinkKind::Ipvlan { mode: self.mode, flag: self.flag })
         };
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
     fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let interface =
-            Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let ipam_result =
             if ipam_result.ips.is_empty() && self.ipam.is_none() { self.previous.clone() } else { ipam_result };
-        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
+        let mut result = single_link_result(attachment, sandbox, &self.dns, ipam_result);
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
         let mut endpoint = if self.has_slaac { Vec::new() } else { vec![without_slaac(&attachment.ifname)] };
         endpoint.extend(announced_link_resources(&attachment.ifname, &result));
@@ -111,11 +99,11 @@ interface, the parent. It also reads the common keys ipam and dns.";
     }
 }
 
-fn parse_word<T: FromStr<Err = &'static str>>(conf: &Node<'_>, key: &Key<Text>) -> Result<Option<T>, Error> {
+fn parse_word<T: FromStr>(conf: &Node<'_>, key: &Key<Text>) -> Result<Option<T>, Error> {
     let text = key.read(conf)?;
-    let key = key.name;
-    text.parse().map(Some).map_err(|error| {
-        conf.key_error(key, format!("unknown ipvlan {key}: {text:?}")).with_details(format!("{text:?} is {error}"))
+    text.parse().map(Some).map_err(|_| {
+        conf.key_error(key.name, format!("unknown ipvlan {}: {text:?}", key.name))
+            .with_details(format!("{text:?} is not one of {}", key.declaration.words.join(", ")))
     })
 }
 

@@ -68,7 +68,7 @@ impl Macvlan {
             broadcast_cutoff: ignore_error_on_delete(command, keys::BCLIM.get_in(&conf, -1..=i32::MAX))?,
             has_slaac: has_slaac(request)?,
             host_access: keys::HOST_ACCESS.read(&conf)?,
-            host_addresses: ignore_error_on_delete(command, host_addresses(&conf).map(Some))?.unwrap_or_default(),
+            host_addresses: ignore_error_on_delete(command, host_addresses(&conf))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns()?,
         };
@@ -95,12 +95,11 @@ impl Macvlan {
                 .key_error(keys::INTERNAL.name, "an internal network creates its own dummy parent interface")
                 .with_details("leave out internal, or leave out master, parent and linkInContainer"));
         }
+        if !self.host_access && !self.host_addresses.is_empty() {
+            return Err(conf.key_error(keys::HOST_ADDRESS.name, "it is only used with \"hostAccess\": true"));
+        }
         if !self.host_access {
-            return if self.host_addresses.is_empty() {
-                Ok(())
-            } else {
-                Err(conf.key_error(keys::HOST_ADDRESS.name, "it is only used with \"hostAccess\": true"))
-            };
+            return Ok(());
         }
 
         if self.mode != MacvlanMode::Bridge || netns == Netns::Sandbox {
@@ -133,10 +132,12 @@ impl Macvlan {
 
 fn mode(conf: &Node<'_>) -> Result<Option<MacvlanMode>, Error> {
     let text = keys::MODE.read(conf)?;
-    text.parse().map(Some).map_err(|error| {
-        conf.key_error(keys::MODE.name, format!("unknown macvlan mode: {text:?}"))
-            .with_details(format!("{text:?} is {error}"))
-    })
+    match text.parse() {
+        Ok(MacvlanMode::Source) | Err(_) => Err(conf
+            .key_error(keys::MODE.name, format!("unknown macvlan mode: {text:?}"))
+            .with_details(format!("{text:?} is not one of bridge, private, vepa, passthru"))),
+        Ok(mode) => Ok(Some(mode)),
+    }
 }
 
 /// Parses the key `hostAddress`: one address, or a list of addresses.

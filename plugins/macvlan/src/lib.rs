@@ -6,15 +6,16 @@
 mod conf;
 mod host_access;
 
-use cni_protocol::{AddResult, Error, Interface, Request};
+use cni_protocol::{AddResult, Error, Request};
 pub use conf::Macvlan;
 use conf::Uplink;
 use model::interface::{
-    announced_link_resources, assign_interface, remove_external_routes, sandbox_sysctl, without_slaac,
+    announced_link_resources, assign_interface, remove_external_routes, sandbox_sysctl, single_link_result,
+    without_slaac,
 };
 use model::{
-    AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkLifetime, LinkSpec, Mac, Netns,
-    Network, OwnerTag, Parent, Resource, SharedResource, internal_parent, network_group,
+    AttachmentId, Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Network, OwnerTag, Parent, Resource,
+    SharedResource, internal_parent,
 };
 
 const SANDBOX_INTERFACE: usize = 0;
@@ -46,20 +47,13 @@ MAC address. It also reads the common keys ipam and dns.";
             resources.push(SharedResource::Link(host_access::link(&self.host_macvlan(), self)));
         }
 
-        // If ADD may create links on the host, the DEL of the last container must delete them. ADD can create every
-        // link in `resources`, except a parent like `eth0` that must already exist (`created_as: None`).
-        let creates_links =
-            resources.iter().any(|resource| !matches!(resource, SharedResource::Parent { created_as: None, .. }));
         Network {
-            resources,
-            lifetime: if creates_links { LinkLifetime::UntilLastEndpoint } else { LinkLifetime::UntilGc },
-            endpoint_links: EndpointLinks::InSandboxes { kind: "macvlan" },
             // The option `hostAccess` creates a macvlan for the host, and `internal` creates a dummy parent. List the
             // names of these two links even if the options are off. The options may have been on during ADD, and then
             // DEL and GC must still find the links and their routes.
             access_link: Some(self.host_macvlan()),
             optional_links: vec![internal_parent(&self.name), self.host_macvlan()],
-            ..Network::default()
+            ..Network::in_sandboxes("macvlan", resources)
         }
     }
 
@@ -67,20 +61,17 @@ MAC address. It also reads the common keys ipam and dns.";
         let Self { mode, broadcast_queue, broadcast_cutoff, .. } = *self;
         let kind = LinkKind::Macvlan { mode, broadcast_queue, broadcast_cutoff };
         let link = LinkSpec {
-            netns: Netns::Sandbox,
             parent: self.parent(),
             mtu: self.mtu,
             mac: Some(self.mac.unwrap_or(mac)),
-            group: network_group(&attachment.network),
-            ..LinkSpec::new(&attachment.ifname, kind)
+            ..LinkSpec::in_sandbox(attachment, kind)
         };
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
     fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let link = &attachment.ifname;
-        let in_sandbox = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![in_sandbox], dns: self.dns.clone(), ..ipam_result };
+        let mut result = single_link_result(attachment, sandbox, &self.dns, ipam_result);
         let mut join = Join::default();
         if self.uplink == Uplink::Internal {
             // Ignore router advertisements: an internal network has no router, so only another container could send

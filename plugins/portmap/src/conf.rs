@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use cni_protocol::json::Node;
+use cni_protocol::json::{Json, Node};
 use cni_protocol::{Command, Error, GIVE_WAY, Request, STRICT_PORTS};
 use model::configuration::is_deleting;
 use model::keys::portmap as keys;
@@ -122,16 +122,11 @@ impl Portmap {
     /// The key `backend` selects it directly. Some other keys imply it: `externalSetMarkChain`, for example, needs
     /// iptables.
     fn requested_backend(&self, conf: &Node<'_>) -> Result<Option<Backend>, Error> {
-        let mut requested = None;
-        if let Some(name) = keys::BACKEND.get(conf)? {
-            let Some(backend) = Backend::from_name(name) else {
-                return Err(conf.key_error(
-                    keys::BACKEND.name,
-                    format!("unrecognized backend {name:?}; use nftables or iptables"),
-                ));
-            };
-            requested = Some(backend);
-        }
+        let parse_backend = |name: &str| {
+            let what = || format!("unrecognized backend {name:?}; use nftables or iptables");
+            name.parse::<Backend>().map_err(|_| conf.key_error(keys::BACKEND.name, what()))
+        };
+        let mut requested = keys::BACKEND.get(conf)?.map(parse_backend).transpose()?;
 
         let mut backend_specific_keys = Vec::new();
         if matches!(self.mark, SetMark::Chain(_)) {
@@ -211,21 +206,18 @@ fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
         keys::EXTERNAL_SET_MARK_CHAIN.name,
         keys::MARK_MASQ_BIT.name,
     ];
-    let is_set = |key: &str| match conf.get(key) {
-        Ok(Some(value)) => !value.is_null() && !matches!(conf.flag(key), Ok(false)),
-        Ok(None) | Err(_) => false,
-    };
+    let is_set = |key: &str| matches!(conf.get(key), Ok(Some(node)) if *node.value() != Json::Bool(false));
     if let Some(key) = CONFLICTING_KEYS.iter().find(|key| is_set(key)) {
         return Err(conf
             .key_error(keys::INGRESS.name, format!("cannot be used together with {key}"))
             .with_details("remove one of the two keys: ingress does not support conditions or masquerading options"));
     }
-    match keys::BACKEND.get(conf)?.and_then(Backend::from_name) {
-        Some(Backend::Iptables) => Err(conf
+    if keys::BACKEND.get(conf)? == Some(Backend::Iptables.name()) {
+        return Err(conf
             .key_error(keys::INGRESS.name, "cannot be used together with the backend iptables")
-            .with_details("remove the key backend, or set it to nftables")),
-        Some(Backend::Nftables) | None => Ok(()),
+            .with_details("remove the key backend, or set it to nftables"));
     }
+    Ok(())
 }
 
 /// Returns whether `conditionsV4` or `conditionsV6` is written in the syntax of iptables or of nftables. `first` is the

@@ -7,7 +7,7 @@ use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Request, STRICT_PORTS};
 use ipnet::IpNet;
 use model::keys::portmap as keys;
-use model::{Family, Protocol, PublishedPort};
+use model::{Family, PublishedPort};
 
 /// An entry of `runtimeConfig.portMappings`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,7 +116,7 @@ pub(crate) fn confined_ports(mappings: &[Mapping]) -> Vec<PublishedPort> {
 
 /// Reads `runtimeConfig.hasForwarder` ([`model::Publication::has_forwarder`]).
 pub(crate) fn has_forwarder(request: &Request) -> Result<bool, Error> {
-    request.runtime_config()?.map_or(Ok(false), |node| node.flag("hasForwarder"))
+    request.runtime_flag("hasForwarder")
 }
 
 pub(crate) fn is_nerdctl(request: &Request) -> bool {
@@ -134,11 +134,9 @@ fn lacks_host_ip(request: &Request, node: &Node<'_>) -> bool {
 /// Parses an entry of `portMappings`. If `host_override` is set, it is used instead of the entry's `hostIP`.
 fn parse_mapping(node: &Node<'_>, host_override: Option<IpAddr>) -> Result<PublishedPort, Error> {
     let protocol = node.text("protocol")?.unwrap_or("tcp").to_ascii_lowercase();
-    let protocol =
-        [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|candidate| candidate.as_str() == protocol);
     let host = host_override.or(node.ip("hostIP")?);
     Ok(PublishedPort {
-        protocol: protocol.ok_or_else(|| node.invalid_value("protocol", "expected tcp, udp or sctp"))?,
+        protocol: protocol.parse().map_err(|_| node.invalid_value("protocol", "expected tcp, udp or sctp"))?,
         host,
         port: parse_port(node, "hostPort", "host")?,
         target_port: parse_port(node, "containerPort", "container")?,

@@ -85,10 +85,8 @@ the containers. It also reads the common keys ipam (required) and dns.";
 
     fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let host_end = attachment.host_link();
-        let host = Interface { name: host_end.clone(), ..Interface::default() };
-        let in_sandbox =
-            Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![host, in_sandbox], ..ipam_result };
+        let interfaces = vec![Interface::on_host(&host_end), Interface::in_sandbox(&attachment.ifname, sandbox)];
+        let mut result = AddResult { interfaces, ..ipam_result };
         assign_interface(&mut result, self.ipam.as_deref(), 1)?;
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);

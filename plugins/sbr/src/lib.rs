@@ -39,7 +39,7 @@ routes are moved there. List sbr after the plugin that creates the interface.";
         let command = request.command;
         Ok(Self {
             table: ignore_error_on_delete(command, keys::TABLE.get_in(&conf, 1..=u32::MAX))?,
-            gateways: ignore_error_on_delete(command, parse_gateways(&conf).map(Some))?.unwrap_or_default(),
+            gateways: ignore_error_on_delete(command, parse_gateways(&conf))?,
             kept: if keys::ADD_SOURCE_HINTS.read(&conf)? { KeptRoutes::Subnets } else { KeptRoutes::Nothing },
             routes_bound_sockets: keys::USE_ORIGINATING_IF.read(&conf)?,
         })
@@ -52,12 +52,10 @@ routes are moved there. List sbr after the plugin that creates the interface.";
                 .with_details("list sbr after a plugin that gives the interface an address"));
         }
 
+        let to_source = |ip: &Ip| Source { address: ip.address, gateway: self.gateway(ip, &previous) };
         let routing = SourceRouting {
             link: attachment.ifname.clone(),
-            sources: ips
-                .iter()
-                .map(|ip| Source { address: ip.address, gateway: self.gateway(ip, &previous) })
-                .collect(),
+            sources: ips.iter().map(to_source).collect(),
             table: self.table,
             kept: self.kept,
             routes_bound_sockets: self.routes_bound_sockets,

@@ -3,14 +3,11 @@
 
 #![forbid(unsafe_code)]
 
-use cni_protocol::{AddResult, Dns, Error, Interface, Request};
+use cni_protocol::{AddResult, Dns, Error, Request};
 use model::configuration::{MacSource, any_link_name, ignore_error_on_delete, mtu, wanted_mac};
-use model::interface::{announced_link_resources, assign_interface};
+use model::interface::{join_single_link, single_link_result};
 use model::keys::tap as keys;
-use model::{
-    AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Resource,
-    Tap, network_group,
-};
+use model::{AttachmentId, Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Network, Tap};
 
 /// Where a request can specify the tap's MAC address. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] = &[MacSource::Conf(keys::MAC.name), MacSource::Arguments, MacSource::RuntimeConfig];
@@ -59,31 +56,21 @@ It also reads the common keys ipam and dns.";
 
     fn network(&self) -> Network {
         // The kernel lists taps with the link kind `tun`.
-        Network { endpoint_links: EndpointLinks::InSandboxes { kind: "tun" }, ..Network::default() }
+        Network::in_sandboxes("tun", Vec::new())
     }
 
     fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
         let link = LinkSpec {
-            netns: Netns::Sandbox,
             master: self.bridge.clone(),
             mac: Some(self.mac.unwrap_or(mac)),
             mtu: self.mtu,
-            group: network_group(&attachment.network),
-            ..LinkSpec::new(&attachment.ifname, LinkKind::Tap(self.tap.clone()))
+            ..LinkSpec::in_sandbox(attachment, LinkKind::Tap(self.tap.clone()))
         };
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
     fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let link = &attachment.ifname;
-        let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
-        let resources = if self.ipam.is_some() {
-            assign_interface(&mut result, self.ipam.as_deref(), 0)?;
-            announced_link_resources(link, &result)
-        } else {
-            vec![Resource::Up { netns: Netns::Sandbox, link: link.clone() }]
-        };
-        Ok(Join { endpoint: resources, result, ..Join::default() })
+        let result = single_link_result(attachment, sandbox, &self.dns, ipam_result);
+        join_single_link(&attachment.ifname, self.ipam(), result)
     }
 }

@@ -4,13 +4,12 @@
 
 #![forbid(unsafe_code)]
 
-use cni_protocol::{AddResult, Dns, Error, Interface, Request};
+use cni_protocol::{AddResult, Dns, Error, Request};
 use model::configuration::{any_link_name, ignore_error_on_delete, is_deleting, mtu};
-use model::interface::{announced_link_resources, assign_interface};
+use model::interface::{join_single_link, single_link_result};
 use model::keys::vlan as keys;
 use model::{
-    AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Parent,
-    Resource, SharedResource, network_group,
+    AttachmentId, Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Network, Parent, SharedResource,
 };
 
 /// A parsed `vlan` configuration: one VLAN on a parent interface.
@@ -55,40 +54,21 @@ same MAC address. Only one container per host can join each VLAN; for more, use 
     }
 
     fn network(&self) -> Network {
-        let master = |Parent { name, netns }: &Parent| SharedResource::Parent {
-            netns: *netns,
-            name: name.clone(),
-            mtu: self.mtu,
-            created_as: None,
-        };
-        Network {
-            resources: self.master.iter().map(master).collect(),
-            endpoint_links: EndpointLinks::InSandboxes { kind: "vlan" },
-            ..Network::default()
-        }
+        let master = |Parent { name, netns }| SharedResource::Parent { netns, name, mtu: self.mtu, created_as: None };
+        Network::in_sandboxes("vlan", self.master.iter().cloned().map(master).collect())
     }
 
     fn endpoint(&self, attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         let link = LinkSpec {
-            netns: Netns::Sandbox,
             parent: self.master.clone(),
             mtu: self.mtu,
-            group: network_group(&attachment.network),
-            ..LinkSpec::new(&attachment.ifname, LinkKind::Vlan { id: self.id })
+            ..LinkSpec::in_sandbox(attachment, LinkKind::Vlan { id: self.id })
         };
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
     fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let link = &attachment.ifname;
-        let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
-        let endpoint = if self.ipam.is_some() {
-            assign_interface(&mut result, self.ipam.as_deref(), 0)?;
-            announced_link_resources(link, &result)
-        } else {
-            vec![Resource::Up { netns: Netns::Sandbox, link: link.clone() }]
-        };
-        Ok(Join { endpoint, result, ..Join::default() })
+        let result = single_link_result(attachment, sandbox, &self.dns, ipam_result);
+        join_single_link(&attachment.ifname, self.ipam(), result)
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use cni_protocol::json::Node;
-use cni_protocol::{Command, Error, Request};
+use cni_protocol::{Command, Error, Request, validate_ifname};
 
 use crate::keys::types::{Number, Text};
 use crate::keys::{Key, bridge, host_local, macvlan};
@@ -41,9 +41,9 @@ pub const fn is_deleting(command: Command) -> bool {
     matches!(command, Command::Del | Command::Gc | Command::Version)
 }
 
-/// Turns a parse error into `Ok(None)` during DEL and GC ([`is_deleting`]), so that an invalid key does not block the
-/// cleanup.
-pub fn ignore_error_on_delete<T>(command: Command, value: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
+/// Turns a parse error into the default, such as `None`, during DEL and GC ([`is_deleting`]), so that an invalid key
+/// does not block the cleanup.
+pub fn ignore_error_on_delete<T: Default>(command: Command, value: Result<T, Error>) -> Result<T, Error> {
     if is_deleting(command) { Ok(value.unwrap_or_default()) } else { value }
 }
 
@@ -67,15 +67,13 @@ pub fn has_slaac(request: &Request) -> Result<bool, Error> {
 /// # Errors
 /// `Code::Decoding` if the value is not an integer, `Code::InvalidConfig` if no link can have this MTU.
 pub fn mtu(conf: &Node<'_>, key: &Key<Number>) -> Result<Option<u32>, Error> {
-    match key.get(conf)? {
-        None | Some(0) => Ok(None),
-        Some(value) => match u32::try_from(value).ok().filter(|mtu| VALID_MTUS.contains(mtu)) {
-            Some(mtu) => Ok(Some(mtu)),
-            None => Err(conf.invalid_value(
-                key.name,
-                format!("expected 0 or {} to {} bytes", VALID_MTUS.start(), VALID_MTUS.end()),
-            )),
-        },
+    let Some(value) = key.get(conf)?.filter(|value| *value != 0) else { return Ok(None) };
+    match u32::try_from(value) {
+        Ok(mtu) if VALID_MTUS.contains(&mtu) => Ok(Some(mtu)),
+        _ => {
+            let what = format!("expected 0 or {} to {} bytes", VALID_MTUS.start(), VALID_MTUS.end());
+            Err(conf.invalid_value(key.name, what))
+        }
     }
 }
 
@@ -85,56 +83,30 @@ pub fn mtu(conf: &Node<'_>, key: &Key<Number>) -> Result<Option<u32>, Error> {
 /// # Errors
 /// `Code::InvalidConfig` for an unknown backend, also if masquerading is not `wanted`.
 pub fn masquerade_backend(conf: &Node<'_>, context: &Context<'_>, wanted: bool) -> Result<Option<Backend>, Error> {
-    let backend = match bridge::IP_MASQ_BACKEND.get(conf)? {
-        None => wanted.then(context.preferred_backend),
-        Some(name) => Some(Backend::from_name(name).ok_or_else(|| {
-            conf.key_error(
-                bridge::IP_MASQ_BACKEND.name,
-                format!("unknown ipmasq backend {name:?} (nftables or iptables)"),
-            )
-        })?),
-    };
-    Ok(if wanted { backend } else { None })
-}
-
-/// Parses the value of the configuration key `key` as an interface name. Returns `None` if the value is absent or
-/// empty.
-///
-/// # Errors
-/// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if no link can have this name.
-pub fn link_name<'a>(conf: &Node<'a>, key: &Key<Text>) -> Result<Option<&'a str>, Error> {
-    let Some(name) = key.get(conf)? else { return Ok(None) };
-    if name.len() > MAX_LINK_NAME
-        || name == "."
-        || name == ".."
-        || name.contains(['/', ':', '%'])
-        || name.contains(char::is_whitespace)
-    {
-        return Err(conf.invalid_value(
-            key.name,
-            "expected an interface name of at most 15 bytes, with no white space, '/', ':' or '%'",
-        ));
-    }
-    Ok(Some(name))
+    let key = bridge::IP_MASQ_BACKEND;
+    let Some(name) = key.get(conf)? else { return Ok(wanted.then(context.preferred_backend)) };
+    let unknown = |_| conf.key_error(key.name, format!("unknown ipmasq backend {name:?} (nftables or iptables)"));
+    let backend = name.parse().map_err(unknown)?;
+    Ok(wanted.then_some(backend))
 }
 
 /// The longest alternative name of a link in bytes (`ALTIFNAMSIZ`, without the NUL).
 pub const MAX_ALTERNATIVE_NAME: usize = 127;
 
-/// Parses the name of an existing link. Unlike [`link_name`], also accepts an alternative name (`altname`) of more than
-/// 15 bytes.
+/// Parses the value of the configuration key `key` as an interface name, or as an alternative name (`altname`) of more
+/// than 15 bytes. Returns `None` if the value is absent or empty.
 ///
 /// # Errors
-/// If the value is neither a valid interface name nor a valid alternative name.
+/// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if no link can have this name.
 pub fn any_link_name<'a>(conf: &Node<'a>, key: &Key<Text>) -> Result<Option<&'a str>, Error> {
-    match key.get(conf)? {
-        Some(name)
-            if (MAX_LINK_NAME + 1..=MAX_ALTERNATIVE_NAME).contains(&name.len()) && !name.contains(['/', ':', ' ']) =>
-        {
-            Ok(Some(name))
-        }
-        _ => link_name(conf, key),
+    let Some(name) = key.get(conf)? else { return Ok(None) };
+    let is_alternative_name =
+        (MAX_LINK_NAME + 1..=MAX_ALTERNATIVE_NAME).contains(&name.len()) && !name.contains(['/', ':', ' ']);
+    if is_alternative_name || validate_ifname(name).is_ok() {
+        return Ok(Some(name));
     }
+    let what = "expected an interface name of at most 15 bytes, with no white space, '/', ':' or '%'";
+    Err(conf.invalid_value(key.name, what))
 }
 
 /// The keys of `CNI_ARGS` that hold the container's name. podman and Kubernetes send the first key, nerdctl the second,

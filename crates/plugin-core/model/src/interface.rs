@@ -5,17 +5,39 @@
 
 use std::net::IpAddr;
 
-use cni_protocol::{AddResult, Error, Ip};
+use cni_protocol::{AddResult, Dns, Error, Interface, Ip};
 use ipnet::IpNet;
 
 pub use crate::routing::route::Dad;
-use crate::{Address, Family, Netns, Resource, Route, Sysctl};
+use crate::{Address, AttachmentId, Family, Join, Netns, Resource, Route, Sysctl};
 
 /// Whether the kernel announces a link's addresses to its neighbours.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Announce {
     OnLinkUp,
     Never,
+}
+
+/// Returns the result of a driver that creates only the container's interface: `ipam_result` with that interface, and
+/// with the configured `dns`. `sandbox` is `CNI_NETNS`.
+#[must_use]
+pub fn single_link_result(attachment: &AttachmentId, sandbox: &str, dns: &Dns, ipam_result: AddResult) -> AddResult {
+    AddResult { interfaces: vec![Interface::in_sandbox(&attachment.ifname, sandbox)], dns: dns.clone(), ..ipam_result }
+}
+
+/// Describes how the container's `link` gets the addresses of a [`single_link_result`], and announces them. Without an
+/// IPAM plugin (`ipam`), the link is only brought up.
+///
+/// # Errors
+/// When the IPAM result has no address.
+pub fn join_single_link(link: &str, ipam: Option<&str>, mut result: AddResult) -> Result<Join, Error> {
+    let endpoint = if ipam.is_some() {
+        assign_interface(&mut result, ipam, 0)?;
+        announced_link_resources(link, &result)
+    } else {
+        vec![Resource::Up { netns: Netns::Sandbox, link: link.to_owned() }]
+    };
+    Ok(Join { endpoint, result, ..Join::default() })
 }
 
 /// Assigns all addresses in `ipam_result` to one interface, given by its index in the result's `interfaces`.
@@ -107,15 +129,13 @@ fn resources(link: &str, ipam_result: &AddResult, dad: Dad, announce: Announce) 
         resources.push(Resource::ArpNotify { link: link.to_owned() });
     }
 
-    resources.extend(ipam_result.ips.iter().map(|ip| {
-        let address = Address::new(ip.address, dad);
-        Resource::Address { netns, link: link.to_owned(), address }
-    }));
+    for ip in &ipam_result.ips {
+        resources.push(Resource::Address { netns, link: link.to_owned(), address: Address::new(ip.address, dad) });
+    }
     resources.push(Resource::Up { netns, link: link.to_owned() });
-    resources.extend(ipam_result.routes.iter().map(|route| {
-        let route = kernel_route(route, &ipam_result.ips);
-        Resource::Route { netns, link: link.to_owned(), route }
-    }));
+    for route in &ipam_result.routes {
+        resources.push(Resource::Route { netns, link: link.to_owned(), route: kernel_route(route, &ipam_result.ips) });
+    }
     resources
 }
 

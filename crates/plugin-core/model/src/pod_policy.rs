@@ -2,11 +2,11 @@
 //! computes these values, and `netfilter` writes them to the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use strum::Display;
 
 use crate::Protocol;
 
@@ -26,7 +26,8 @@ pub fn transit_address(pod_cidr: IpNet) -> IpAddr {
 }
 
 /// The direction of a connection, as a pod sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Direction {
     /// The pod is the server.
     Ingress,
@@ -37,15 +38,6 @@ pub enum Direction {
 impl Direction {
     /// Both directions.
     pub const BOTH: [Self; 2] = [Self::Ingress, Self::Egress];
-}
-
-impl fmt::Display for Direction {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Ingress => "ingress",
-            Self::Egress => "egress",
-        })
-    }
 }
 
 /// A connection as the policies see it: after destination NAT, and before source NAT.

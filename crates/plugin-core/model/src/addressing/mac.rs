@@ -89,15 +89,11 @@ impl FromStr for Mac {
         let separator = [':', '-', '.'].into_iter().find(|&sign| text.contains(sign)).ok_or(ParseMacError)?;
         let mut bytes = Vec::with_capacity(6);
         for group in text.split(separator) {
-            if group.len() != width || !group.is_ascii() {
+            if group.len() != width || !group.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                 return Err(ParseMacError);
             }
             for start in (0..width).step_by(2) {
-                let pair = &group[start..start + 2];
-                if !pair.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-                    return Err(ParseMacError);
-                }
-                bytes.push(u8::from_str_radix(pair, 16).map_err(|_| ParseMacError)?);
+                bytes.push(u8::from_str_radix(&group[start..start + 2], 16).map_err(|_| ParseMacError)?);
             }
         }
         bytes.try_into().map(Self).map_err(|_| ParseMacError)

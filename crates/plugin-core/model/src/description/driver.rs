@@ -51,6 +51,20 @@ pub struct Network {
     pub optional_links: Vec<String>,
 }
 
+impl Network {
+    /// Describes a network whose endpoints are links of this `kind` in their sandboxes, such as macvlans.
+    #[must_use]
+    pub fn in_sandboxes(kind: &'static str, resources: Vec<SharedResource>) -> Self {
+        // If ADD may create links on the host, the DEL of the last container must delete them. ADD can create every
+        // link in `resources`, except a parent like `eth0` that must already exist (`created_as: None`).
+        let must_exist =
+            |resource: &SharedResource| matches!(resource, SharedResource::Parent { created_as: None, .. });
+        let lifetime =
+            if resources.iter().all(must_exist) { LinkLifetime::UntilGc } else { LinkLifetime::UntilLastEndpoint };
+        Self { resources, lifetime, endpoint_links: EndpointLinks::InSandboxes { kind }, ..Self::default() }
+    }
+}
+
 /// How long a network keeps the host links that it created (bridge, VLAN parent, VXLAN device).
 ///
 /// With either lifetime, the network's shared firewall rules are removed with the last endpoint. The exception is a

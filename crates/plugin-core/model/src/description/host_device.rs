@@ -1,7 +1,7 @@
 //! Finds the host's interface that leads to a container, usually the bridge. Chained plugins need its name for their
 //! firewall rules, but get only `prevResult`, which may list several host interfaces.
 
-use cni_protocol::{AddResult, Interface};
+use cni_protocol::AddResult;
 
 use crate::{AttachmentId, Host, KernelError, KernelNames, LinkName};
 
@@ -14,7 +14,7 @@ use crate::{AttachmentId, Host, KernelError, KernelNames, LinkName};
 #[must_use]
 pub fn is_attached_by_cnm(previous: &AddResult, attachment: &AttachmentId) -> bool {
     let port = attachment.host_link();
-    previous.interfaces.iter().any(|interface| is_on_host(interface) && interface.name == port)
+    previous.host_interfaces().any(|interface| interface.name == port)
 }
 
 /// Returns the name of the host interface that leads to the container, usually the bridge. `previous` is `prevResult`.
@@ -25,7 +25,7 @@ pub fn host_device(
     attachment: &AttachmentId,
     host: &dyn Host,
 ) -> Result<Option<String>, KernelError> {
-    let mut host_interfaces = previous.interfaces.iter().filter(|interface| is_on_host(interface));
+    let mut host_interfaces = previous.host_interfaces().filter(|interface| !interface.name.is_empty());
     let Some(first) = host_interfaces.next().map(|interface| &interface.name) else {
         return find_device_by_route(previous, host);
     };
@@ -54,10 +54,6 @@ fn find_device_by_route(previous: &AddResult, host: &dyn Host) -> Result<Option<
         }
     }
     Ok(None)
-}
-
-fn is_on_host(interface: &Interface) -> bool {
-    interface.sandbox.is_empty() && !interface.name.is_empty()
 }
 
 fn is_vlan_of(name: &str, bridge: &str) -> bool {

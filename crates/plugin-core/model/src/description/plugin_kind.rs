@@ -3,6 +3,8 @@
 //! A network's *main plugin*, such as `bridge`, is the plugin that connects the container. From the kind of the main
 //! plugin, cnm knows whether to expect a link in each of the network's containers.
 
+use strum::EnumString;
+
 /// The plugins of the Kubernetes pod network: each standard name, with the name by which that network calls the plugin.
 /// Other packages install files with the standard names into the same directory, and would replace cnm's plugins.
 pub const POD_PLUGIN_NAMES: [(&str, &str); 4] =
@@ -20,7 +22,8 @@ pub fn standard_name(name: &str) -> &str {
 /// Identifies a CNI plugin, including an IPAM plugin, by its name in the configuration key `type`.
 ///
 /// Only the name counts. For example, `Bridge` stands for both cnm's `bridge` and the CNI project's `bridge`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, EnumString)]
+#[strum(serialize_all = "kebab-case")]
 pub enum PluginKind {
     /// The plugin `bandwidth`.
     Bandwidth,
@@ -47,8 +50,10 @@ pub enum PluginKind {
     /// The plugin `macvlan`.
     Macvlan,
     /// Multus, which connects a pod by calling the plugins of other networks, its delegates.
+    #[strum(serialize = "multus", serialize = "multus-shim")]
     Multus,
     /// The plugin `none`.
+    #[strum(serialize = "none")]
     Null,
     /// The plugin `portmap`.
     Portmap,
@@ -63,10 +68,12 @@ pub enum PluginKind {
     /// The plugin `vlan`.
     Vlan,
     /// The plugin `vxlan-overlay`.
+    #[strum(serialize = "vxlan-overlay")]
     Overlay,
     /// cnm's `host-local` under its second name, `host-local-ipam`.
     HostLocalIpam,
     /// Another project's plugin that connects several hosts, such as flannel or Calico.
+    #[strum(disabled)]
     ForeignMultiHost,
     /// Any other plugin.
     Other,
@@ -79,28 +86,7 @@ impl PluginKind {
     pub fn from_name(name: &str) -> Self {
         // BuildKit ships the plugins under names with this prefix.
         match name.strip_prefix("buildkit-cni-").unwrap_or_else(|| standard_name(name)) {
-            "bandwidth" => Self::Bandwidth,
-            "bridge" => Self::Bridge,
-            "dhcp" => Self::Dhcp,
-            "dnsname" => Self::Dnsname,
-            "dummy" => Self::Dummy,
-            "firewall" => Self::Firewall,
-            "host" => Self::Host,
-            "host-device" => Self::HostDevice,
-            "host-local" => Self::HostLocal,
-            "ipvlan" => Self::Ipvlan,
-            "loopback" => Self::Loopback,
-            "macvlan" => Self::Macvlan,
-            "multus" | "multus-shim" => Self::Multus,
-            "none" => Self::Null,
-            "portmap" => Self::Portmap,
-            "ptp" => Self::Ptp,
-            "static" => Self::Static,
-            "tap" => Self::Tap,
-            "tuning" | CNM_TUNING => Self::Tuning,
-            "vlan" => Self::Vlan,
-            "vxlan-overlay" => Self::Overlay,
-            "host-local-ipam" => Self::HostLocalIpam,
+            CNM_TUNING => Self::Tuning,
             "antrea"
             | "calico"
             | "cilium-cni"
@@ -110,7 +96,7 @@ impl PluginKind {
             | "ovn-k8s-cni-overlay"
             | "romana"
             | "weave-net" => Self::ForeignMultiHost,
-            _ => Self::Other,
+            name => name.parse().unwrap_or(Self::Other),
         }
     }
 

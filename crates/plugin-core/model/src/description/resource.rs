@@ -99,6 +99,14 @@ pub enum SharedResource {
     },
 }
 
+impl SharedResource {
+    /// Returns the link if this is a `Link` resource, and `None` otherwise.
+    #[must_use]
+    pub const fn link(&self) -> Option<&LinkSpec> {
+        if let Self::Link(spec) = self { Some(spec) } else { None }
+    }
+}
+
 /// A *resource*: a kernel object or setting that a plugin asks for, such as an address, a route or a sysctl. The crate
 /// `lifecycle` creates it in ADD, and compares it with the kernel in CHECK.
 ///

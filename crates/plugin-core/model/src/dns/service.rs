@@ -2,8 +2,9 @@
 //! virtual address.
 
 use std::collections::{BTreeMap, HashSet};
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use strum::{Display, EnumString, IntoStaticStr};
 
 use crate::Family;
 use crate::hash::hash;
@@ -27,7 +28,8 @@ pub const SHORT_ID_LENGTH: usize = 12;
 
 /// How well a container can take new connections, the best first. DNS, ingress and virtual addresses all use the
 /// replicas with the best readiness, so a service never loses its last replica because of health.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Readiness {
     /// The container is healthy, or has no health check.
     #[default]
@@ -45,31 +47,16 @@ pub enum Readiness {
 }
 
 impl Readiness {
-    const ALL: [Self; 6] = [Self::Ready, Self::Drained, Self::Starting, Self::Unhealthy, Self::Stopping, Self::Paused];
-
     /// Returns the word for this readiness in files, gossip and outputs.
     #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::Drained => "drained",
-            Self::Starting => "starting",
-            Self::Unhealthy => "unhealthy",
-            Self::Stopping => "stopping",
-            Self::Paused => "paused",
-        }
+    pub fn name(self) -> &'static str {
+        self.into()
     }
 
     /// Reverses [`Readiness::name`].
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|readiness| readiness.name() == name)
-    }
-}
-
-impl fmt::Display for Readiness {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+        name.parse().ok()
     }
 }
 

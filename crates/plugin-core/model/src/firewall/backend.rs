@@ -1,9 +1,11 @@
 //! The firewall backends in which cnm can create its rules: nftables and iptables.
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 
 /// Whether cnm uses nftables or iptables to create rules, such as the rules for masquerading and published ports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Backend {
     /// nftables, which cnm configures directly through netlink.
     Nftables,
@@ -12,18 +14,9 @@ pub enum Backend {
 }
 
 impl Backend {
-    /// Parses a backend's name as a configuration spells it: `nftables` or `iptables`.
-    #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Nftables, Self::Iptables].into_iter().find(|backend| backend.name() == name)
-    }
-
     /// Returns the backend's name in configurations.
     #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Nftables => "nftables",
-            Self::Iptables => "iptables",
-        }
+    pub fn name(self) -> &'static str {
+        self.into()
     }
 }

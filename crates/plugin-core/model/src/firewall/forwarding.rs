@@ -2,6 +2,7 @@
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 
 use crate::Backend;
 
@@ -40,7 +41,8 @@ pub struct Forwarding {
 }
 
 /// Which packets a network accepts from bridges of the host (`ingressPolicy`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Ingress {
     /// Accepts packets from all bridges.
     Open,
@@ -54,19 +56,17 @@ pub enum Ingress {
 impl Ingress {
     /// Returns the value of `ingressPolicy`.
     #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Open => "open",
-            Self::SameBridge => "same-bridge",
-            Self::Isolated => "isolated",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 
 /// How the plugin `firewall` writes the rules that accept a container's forwarded packets (its key `backend`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, EnumString)]
+#[strum(serialize_all = "lowercase")]
 pub enum ForwardingBackend {
     /// cnm chooses nftables or iptables, depending on the host.
+    #[strum(disabled)]
     Auto,
     /// cnm writes nftables rules through netlink. It also uses netlink to add its accept rules to the chains of
     /// `iptables-nft`, such as `FORWARD`. If cnm detects firewalld, it adds the addresses to a firewalld zone as well.

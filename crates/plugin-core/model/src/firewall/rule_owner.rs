@@ -2,9 +2,9 @@
 //!
 //! A rule is stale if its owner is gone, for example after a ruleset from before a reboot was restored.
 
-use std::fmt;
 use std::net::IpAddr;
 
+use derive_more::Display;
 use ipnet::IpNet;
 
 use crate::{AttachmentId, KernelError, OwnerTag};
@@ -31,11 +31,13 @@ pub struct RuleOwner {
 
 /// Identifies the owner of a firewall rule. The variant depends on how much the rule reveals about its owner, for
 /// example in its comment.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Display)]
 pub enum RuleOwnerId {
     /// The network with this name owns the rules. All its endpoints share them.
+    #[display("network {_0}")]
     Network(String),
     /// A single endpoint owns the rules.
+    #[display("a container in network {network}")]
     Endpoint {
         /// The tag with which the comments of the endpoint's rules begin.
         tag: OwnerTag,
@@ -43,9 +45,11 @@ pub enum RuleOwnerId {
         network: String,
     },
     /// A container in one network owns the rules. The rules do not store the name of its interface.
+    #[display("a container in network {}", _0.network)]
     Container(AttachmentId),
     /// A subnet owns the rules. They are accept rules in another program's firewall. cnm's entry for the network that
     /// needed them is gone.
+    #[display("subnet {subnet}")]
     Subnet {
         /// The subnet that the rules accept.
         subnet: IpNet,
@@ -112,18 +116,6 @@ impl RuleOwnerId {
                 Some(network)
             }
             Self::Subnet { .. } => None,
-        }
-    }
-}
-
-impl fmt::Display for RuleOwnerId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Network(network) => write!(f, "network {network}"),
-            Self::Endpoint { network, .. } | Self::Container(AttachmentId { network, .. }) => {
-                write!(f, "a container in network {network}")
-            }
-            Self::Subnet { subnet, .. } => write!(f, "subnet {subnet}"),
         }
     }
 }

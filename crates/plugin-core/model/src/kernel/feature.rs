@@ -1,11 +1,12 @@
 //! Features that some kernels lack: kinds of links, and traffic shaping.
 
-use std::fmt;
+use derive_more::Display;
 
 use crate::LinkKind;
 
 /// A part of the kernel. It is built in, in a module that the kernel loads on demand, or missing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
+#[display("{} ({})", self.module(), self.option())]
 pub enum KernelFeature {
     /// The ifb device, for limiting the rate of incoming traffic. The kernel can queue only outgoing packets, so a
     /// link's incoming packets are redirected to an ifb device, and queued there.
@@ -107,11 +108,5 @@ impl KernelFeature {
     #[must_use]
     pub const fn option(self) -> &'static str {
         self.names().option
-    }
-}
-
-impl fmt::Display for KernelFeature {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.module(), self.option())
     }
 }

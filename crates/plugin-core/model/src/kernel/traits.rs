@@ -118,6 +118,11 @@ pub trait Kernel {
     /// Looks up a link; `None` if it does not exist.
     fn link(&mut self, netns: Netns, name: &LinkName) -> Result<Option<Link>, KernelError>;
 
+    /// Looks up a link by its name; `None` if it does not exist.
+    fn link_named(&mut self, netns: Netns, name: &str) -> Result<Option<Link>, KernelError> {
+        self.link(netns, &LinkName::Name(name.to_owned()))
+    }
+
     /// Lists the ports of the master with this index, or all links if `master` is [`ALL_LINKS`].
     fn links(&mut self, netns: Netns, master: u32) -> Result<Vec<Link>, KernelError>;
 

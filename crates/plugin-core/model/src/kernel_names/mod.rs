@@ -7,8 +7,9 @@ pub(crate) mod link_group;
 pub(crate) mod tag;
 
 use ipnet::IpNet;
+use itertools::Itertools;
 
-use self::tag::{FOREIGN_PREFIX, HASH_DIGITS, MAX_ALIAS, MAX_COMMENT, OwnerTag, truncate};
+use self::tag::{FOREIGN_PREFIX, HASH_DIGITS, MAX_ALIAS, OwnerTag, to_comment, truncate};
 use crate::hash::{hash, hex_of_sha512};
 use crate::{AttachmentId, Mac};
 
@@ -147,15 +148,13 @@ impl KernelNames for AttachmentId {
     }
 
     fn comment(&self) -> String {
-        let text = format!("{}, net: {}, if: {}, id: {}", self.tag(), self.network, self.ifname, self.container);
-        truncate(text.replace('"', ""), MAX_COMMENT)
+        to_comment(&format!("{}, net: {}, if: {}, id: {}", self.tag(), self.network, self.ifname, self.container))
     }
 
     fn container_comment(&self) -> String {
-        let container = OwnerTag::short_hash(&self.container);
-        let text =
-            format!("{} {container}, net: {}, if: {}, id: {}", self.tag(), self.network, self.ifname, self.container);
-        truncate(text.replace('"', ""), MAX_COMMENT)
+        let Self { network, container, ifname } = self;
+        let hash = OwnerTag::short_hash(container);
+        to_comment(&format!("{} {hash}, net: {network}, if: {ifname}, id: {container}", self.tag()))
     }
 
     fn alias(&self, addresses: &[IpNet]) -> String {
@@ -163,12 +162,11 @@ impl KernelNames for AttachmentId {
     }
 
     fn full_alias(&self, addresses: &[IpNet], name: Option<&str>, foreign: &[String]) -> String {
-        let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         let foreign: String = foreign.iter().flat_map(|link| [FOREIGN_PREFIX, link, " "]).collect();
         let Self { network, container, ifname } = self;
         let alias =
             |list: &str| format!("cnm {} {foreign}[{list}] net: {network}, if: {ifname}, id: {container}", self.tag());
-        let mut text = alias(&list.join(","));
+        let mut text = alias(&addresses.iter().join(","));
         if text.len() > MAX_ALIAS {
             // The alias is too long, so write `[?]` instead of the addresses: DEL works without the addresses, but
             // `cnm prune` needs the container id.

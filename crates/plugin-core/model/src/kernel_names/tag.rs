@@ -5,8 +5,7 @@
 //! - alias: `cnm TAG [ADDRESSES] net: NETWORK, if: INTERFACE, id: CONTAINER`
 //! - comment: `TAG, net: NETWORK…`, or with an extra hash, `TAG HASH, net: NETWORK…`
 
-use std::fmt;
-
+use derive_more::Display;
 use ipnet::IpNet;
 
 use crate::hash::hex_of_sha512;
@@ -15,7 +14,7 @@ use crate::hash::hex_of_sha512;
 pub(crate) const MAX_ALIAS: usize = 255;
 
 /// The longest comment of an nftables rule or set element in bytes (`NFT_COMMENT_MAXLEN`).
-pub(crate) const MAX_COMMENT: usize = 128;
+pub(super) const MAX_COMMENT: usize = 128;
 
 /// The length, in hexadecimal digits, of the hashes that cnm writes into firewall comments and link aliases.
 pub(super) const HASH_DIGITS: usize = 16;
@@ -30,7 +29,8 @@ pub(super) const FOREIGN_PREFIX: &str = "foreign:";
 /// A *tag*: a pair of hashes that says which network and which endpoint a link or firewall rule belongs to.
 ///
 /// The format is `<hash of the network>-<hash of the endpoint>`, with 16 hexadecimal digits in each hash.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Display)]
+#[display("{network}-{endpoint}")]
 pub struct OwnerTag {
     /// Hash of the network's name.
     pub network: String,
@@ -70,7 +70,7 @@ impl OwnerTag {
     /// Returns the comment `TAG, net: NETWORK` for a firewall rule or set element that belongs to the whole network.
     #[must_use]
     pub fn shared_comment(network: &str) -> String {
-        truncate(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)
+        to_comment(&format!("{}, net: {network}", Self::shared(network)))
     }
 
     /// Returns the comment `TAG HASH, net: NETWORK` for a firewall rule or set element that belongs to the whole
@@ -83,10 +83,7 @@ impl OwnerTag {
     /// - If a control plane discovers the hosts, `hashed_text` is the control plane's name.
     #[must_use]
     pub fn shared_comment_with_hash(network: &str, hashed_text: &str) -> String {
-        truncate(
-            format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(hashed_text)).replace('"', ""),
-            MAX_COMMENT,
-        )
+        to_comment(&format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(hashed_text)))
     }
 
     /// Returns the first 16 hexadecimal digits of the SHA-512 hash of a string.
@@ -116,10 +113,9 @@ impl OwnerTag {
     }
 }
 
-impl fmt::Display for OwnerTag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.network, self.endpoint)
-    }
+/// Makes a firewall comment of `text`: removes the quotation marks, and cuts it to the longest length.
+pub(super) fn to_comment(text: &str) -> String {
+    truncate(text.replace('"', ""), MAX_COMMENT)
 }
 
 /// Truncates a string to at most `max_bytes` bytes, at a character boundary.

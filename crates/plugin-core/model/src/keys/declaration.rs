@@ -2,6 +2,8 @@
 
 use std::marker::PhantomData;
 
+use derive_more::Display;
+
 pub(super) use self::{DefaultValue::*, Safety::*, Scope::*};
 
 /// Declares a plugin's keys: a constant [`Key`] for each, and their list `KEYS`. A key's doc comment is its help text.
@@ -75,11 +77,13 @@ pub enum ValueType {
 }
 
 /// What applies if a key or an option is missing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 pub enum DefaultValue {
     /// `true`.
+    #[display("true")]
     On,
     /// `false`.
+    #[display("false")]
     Off,
     /// This number.
     Integer(u16),

@@ -1,24 +1,11 @@
 //! Describes keys and options for readers.
 
-use std::fmt;
-
-use super::declaration::{Declaration, DefaultValue, ValueType};
+use super::declaration::{Declaration, ValueType};
 
 /// The width of a help text, in characters.
 const WIDTH: usize = 100;
 /// The column at which the description of a key or an option begins.
 const TEXT_COLUMN: usize = 26;
-
-impl fmt::Display for DefaultValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::On => f.write_str("true"),
-            Self::Off => f.write_str("false"),
-            Self::Integer(number) => write!(f, "{number}"),
-            Self::Word(text) | Self::Described(text) => f.write_str(text),
-        }
-    }
-}
 
 impl Declaration {
     /// Returns the name of the key's type, or its allowed words, in Markdown.

@@ -1,9 +1,12 @@
 //! The kinds of links, with the settings that only one kind has.
 
+use strum::IntoStaticStr;
+
 use super::{IpvlanFlag, IpvlanMode, MacvlanMode, Tap, Vxlan};
 
 /// What a link is: `IFLA_INFO_KIND` and the settings of `IFLA_INFO_DATA` that drivers use.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum LinkKind {
     /// A Linux bridge.
     Bridge {
@@ -73,18 +76,10 @@ impl LinkKind {
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
-            Self::Bridge { .. } => "bridge",
-            Self::Veth => "veth",
-            Self::Vxlan(_) => "vxlan",
-            Self::Ifb => "ifb",
-            Self::Macvlan { .. } => "macvlan",
-            Self::Ipvlan { .. } => "ipvlan",
-            Self::Vlan { .. } => "vlan",
-            Self::Dummy => "dummy",
             Self::Tap(_) => "tun",
             Self::Moved { .. } => "interface",
-            Self::Vrf { .. } => "vrf",
             Self::Other(name) => name,
+            _ => <&'static str>::from(self),
         }
     }
 
@@ -99,13 +94,13 @@ impl LinkKind {
             )),
             (Self::Vxlan(want), Self::Vxlan(have)) => want.difference(have),
             (Self::Macvlan { mode: want, .. }, Self::Macvlan { mode: have, .. }) if want != have => {
-                Some(format!("has mode {}, not {}", have.as_str(), want.as_str()))
+                Some(format!("has mode {have}, not {want}"))
             }
             (Self::Ipvlan { mode: want, .. }, Self::Ipvlan { mode: have, .. }) if want != have => {
-                Some(format!("has mode {}, not {}", have.as_str(), want.as_str()))
+                Some(format!("has mode {have}, not {want}"))
             }
             (Self::Ipvlan { flag: want, .. }, Self::Ipvlan { flag: have, .. }) if want != have => {
-                Some(format!("has the ipvlan flag `{}`, not `{}`", have.as_str(), want.as_str()))
+                Some(format!("has the ipvlan flag `{have}`, not `{want}`"))
             }
             (Self::Vlan { id: want }, Self::Vlan { id: have }) if want != have => {
                 Some(format!("has VLAN id {have}, not {want}"))

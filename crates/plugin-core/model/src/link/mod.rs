@@ -2,21 +2,19 @@
 
 mod bridge_port;
 pub(crate) mod comparison;
-mod ipvlan;
 mod kind;
-mod macvlan;
+mod modes;
 mod neighbour;
 mod tap;
 mod vxlan;
 
-use std::fmt;
+use derive_more::Display;
 
-use crate::{Mac, Netns};
+use crate::{AttachmentId, Mac, Netns, network_group};
 
 pub use bridge_port::{Flood, PortFlags, PortVlan, VlanRange};
-pub use ipvlan::{IpvlanFlag, IpvlanMode};
 pub use kind::LinkKind;
-pub use macvlan::MacvlanMode;
+pub use modes::{IpvlanFlag, IpvlanMode, MacvlanMode};
 pub use neighbour::{FdbEntry, Neighbour};
 pub use tap::Tap;
 pub use vxlan::Vxlan;
@@ -65,6 +63,13 @@ impl LinkSpec {
     #[must_use]
     pub fn new(name: impl Into<String>, kind: LinkKind) -> Self {
         Self { name: name.into(), kind, ..Self::default() }
+    }
+
+    /// Describes a container's interface that has no end on the host, such as a macvlan. DEL and GC find such a link by
+    /// its link group.
+    #[must_use]
+    pub fn in_sandbox(attachment: &AttachmentId, kind: LinkKind) -> Self {
+        Self { netns: Netns::Sandbox, group: network_group(&attachment.network), ..Self::new(&attachment.ifname, kind) }
     }
 
     /// Describes a veth pair whose host end is called `name`.
@@ -198,16 +203,9 @@ impl Link {
 
     /// Returns the kernel's name for the operational state.
     #[must_use]
-    pub const fn operstate_name(&self) -> &'static str {
-        match self.operstate {
-            1 => "notpresent",
-            2 => "down",
-            3 => "lowerlayerdown",
-            4 => "testing",
-            5 => "dormant",
-            6 => "up",
-            _ => "unknown",
-        }
+    pub fn operstate_name(&self) -> &'static str {
+        const NAMES: [&str; 7] = ["unknown", "notpresent", "down", "lowerlayerdown", "testing", "dormant", "up"];
+        NAMES.get(usize::from(self.operstate)).copied().unwrap_or("unknown")
     }
 
     /// Returns whether the link has the given kind, such as macvlan. Ignores the settings inside `kind`, such as the
@@ -219,19 +217,11 @@ impl Link {
 }
 
 /// Identifies a link by its name or by its ifindex.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Display)]
 pub enum LinkName {
     /// The link with this ifindex.
+    #[display("link {_0}")]
     Index(u32),
     /// The link with this interface name.
     Name(String),
-}
-
-impl fmt::Display for LinkName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Index(index) => write!(f, "link {index}"),
-            Self::Name(name) => f.write_str(name),
-        }
-    }
 }

@@ -50,7 +50,7 @@ impl Address {
 }
 
 /// A route in one of the kernel's routing tables (`ip route`).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Route {
     /// Destination; host bits are ignored.
     pub dst: IpNet,
@@ -80,19 +80,8 @@ impl Route {
 
     /// Returns a route to `dst` via `gateway`. All other fields are unset.
     #[must_use]
-    pub const fn new(dst: IpNet, gateway: Option<IpAddr>) -> Self {
-        Self {
-            dst,
-            gateway,
-            onlink: false,
-            source: None,
-            link: 0,
-            priority: 0,
-            table: None,
-            scope: None,
-            mtu: 0,
-            advmss: 0,
-        }
+    pub fn new(dst: IpNet, gateway: Option<IpAddr>) -> Self {
+        Self { dst, gateway, ..Self::default() }
     }
 
     /// Returns whether the route has the metric that the kernel gives to a route without one: 0, or 1024 for IPv6.

@@ -1,9 +1,9 @@
 //! The settings of the plugins `sbr` (source-based routing) and `vrf`. Both give a link in the sandbox a separate
 //! routing table.
 
-use std::fmt;
 use std::net::IpAddr;
 
+use derive_more::Display;
 use ipnet::IpNet;
 
 use crate::{Address, Route};
@@ -49,7 +49,8 @@ pub struct Source {
 
 /// A policy routing rule in a container that selects the routing table for one source address, like
 /// `ip rule add from 10.1.2.3 lookup 100`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
+#[display("from {source} lookup {table}")]
 pub struct SourceRule {
     /// The source address that the rule matches.
     pub source: IpAddr,
@@ -59,12 +60,6 @@ pub struct SourceRule {
     pub skipped_marks: u32,
     /// The routing table in which matching packets are looked up.
     pub table: u32,
-}
-
-impl fmt::Display for SourceRule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "from {} lookup {}", self.source, self.table)
-    }
 }
 
 /// A container's link that is a port of a VRF.

@@ -1,16 +1,17 @@
 //! The domain names in `allowTo`.
 
-use std::fmt;
 use std::iter::once;
 use std::net::IpAddr;
 
+use derive_more::Display;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::{AllowEntry, AllowList, AllowedPeer};
 use crate::is_domain_name;
 
 /// A domain name, or with `*.` before it, all names below it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("{}{domain}", if *is_wildcard { "*." } else { "" })]
 pub struct NamePattern {
     /// In lower case, and without a final dot.
     pub domain: String,
@@ -56,12 +57,6 @@ impl NamePattern {
             IpAddr::V6(address) => address.is_unicast_link_local() || address.to_ipv4_mapped().is_some(),
         };
         !(is_special || address.is_loopback() || address.is_multicast() || address.is_unspecified())
-    }
-}
-
-impl fmt::Display for NamePattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", if self.is_wildcard { "*." } else { "" }, self.domain)
     }
 }
 

@@ -27,12 +27,11 @@ pub(super) fn respell(text: &str, previous: Option<&AllowEntry>) -> Option<Strin
     let mut previous = previous.cloned();
     let mut spellings = Vec::new();
     for part in text.split(',').map(str::trim) {
+        let previous_peer = previous.as_ref().map_or(AllowedPeer::Internet, |entry| entry.peer.clone());
         let (peer, ports) = match part.rsplit_once(':') {
             Some(("*" | "any" | "all", ports)) => (AllowedPeer::Internet, ports),
-            Some(("", ports)) => (previous.clone().map_or(AllowedPeer::Internet, |entry| entry.peer), ports),
-            Some(("tcp" | "udp", _)) | None => {
-                (previous.clone().map_or(AllowedPeer::Internet, |entry| entry.peer), part)
-            }
+            Some(("", ports)) => (previous_peer, ports),
+            Some(("tcp" | "udp", _)) | None => (previous_peer, part),
             Some((peer, _)) if peer.contains(':') && !peer.contains(']') => return None,
             Some((peer, ports)) => (parse_peer(peer).ok()?, ports),
         };
