@@ -17,15 +17,11 @@ pub(crate) const IPV6_DISABLED: &str = "IPv6 is disabled on the interface: set t
 /// cause.
 ///
 /// `link` is the link that was to be changed, if known. Its name replaces the link index in the message.
-pub(crate) fn explain(link: Option<&Link>, netns: Netns, change: &Change, error: KernelError) -> Error {
+pub(crate) fn explain(link: Option<&Link>, netns: Netns, change: &Change, mut error: KernelError) -> Error {
     let errno = error.errno;
-    let error = match link {
-        Some(link) => {
-            let what = error.what.replacen(&format!("link {}", link.index), &link.name, 1);
-            KernelError { what, ..error }
-        }
-        None => error,
-    };
+    if let Some(link) = link {
+        error.what = error.what.replacen(&format!("link {}", link.index), &link.name, 1);
+    }
     if let (EADDRINUSE, Change::Up(..), Some(LinkKind::Vxlan(vxlan))) = (errno, change, link.map(|link| &link.kind)) {
         return Error::from(error).with_details(format!(
             "another device or program already has UDP port {} open; find it with `ip -d link` or `ss -ulp`. Create \

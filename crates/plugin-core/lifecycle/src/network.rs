@@ -13,8 +13,8 @@
 
 use cni_protocol::Error;
 use model::{
-    ALL_LINKS, EndpointLinks, HostLock, Kernel, Link, LinkKind, LinkLifetime, LinkName, LockMode, LockableKernel,
-    Netns, Network, SearchResult, SharedResource, leaving_group, network_alias, network_group, shared_group,
+    ALL_LINKS, EndpointLinks, HostLock, Kernel, Link, LinkKind, LinkLifetime, LockMode, LockableKernel, Netns, Network,
+    SearchResult, SharedResource, leaving_group, network_alias, network_group, shared_group,
 };
 
 use crate::deletion::{delete_links, delete_links_of_network};
@@ -57,12 +57,10 @@ fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLi
         // Pretend that the network is in use, so that the caller skips the clean-up.
         EndpointLinks::None => true,
         EndpointLinks::OnHost { bridge: None } => has_live_link(kernel, name, ALL_LINKS)?,
-        EndpointLinks::OnHost { bridge: Some(bridge) } => {
-            match kernel.link(Netns::Host, &LinkName::Name(bridge.clone()))? {
-                Some(bridge) => has_live_link(kernel, name, bridge.index)?,
-                None => false,
-            }
-        }
+        EndpointLinks::OnHost { bridge: Some(bridge) } => match kernel.link_named(Netns::Host, bridge)? {
+            Some(bridge) => has_live_link(kernel, name, bridge.index)?,
+            None => false,
+        },
         EndpointLinks::InSandboxes { kind } => {
             let group = network_group(name);
             // If a namespace could not be searched (`SearchResult::Unknown`), assume that it has an endpoint.
@@ -146,9 +144,8 @@ pub(crate) fn delete_unused_links(
     resources: &[SharedResource],
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
-    for resource in resources.iter().rev() {
-        let SharedResource::Link(spec) = resource else { continue };
-        if let Some(link) = failures.or_default(kernel.link(Netns::Host, &LinkName::Name(spec.name.clone()))) {
+    for spec in resources.iter().rev().filter_map(SharedResource::link) {
+        if let Some(link) = failures.or_default(kernel.link_named(Netns::Host, &spec.name)) {
             failures.add(delete_with_ports(kernel, name, &link));
         }
     }

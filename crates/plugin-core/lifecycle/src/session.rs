@@ -67,7 +67,7 @@ impl<'kernel> Session<'kernel> {
             return Ok(Some(link.clone()));
         }
 
-        let link = self.kernel.link(netns, &LinkName::Name(name.to_owned()))?;
+        let link = self.kernel.link_named(netns, name)?;
         if let Some(link) = &link {
             self.add_known(netns, link.clone());
         }
@@ -147,20 +147,10 @@ impl<'kernel> Session<'kernel> {
             }
 
             for (answer, change) in self.kernel.apply(netns, &changes).into_iter().zip(&changes) {
-                match answer {
-                    // Ignore EEXIST: an identical route or rule already exists.
-                    Err(error)
-                        if error.errno == EEXIST
-                            && matches!(
-                                change,
-                                Change::AddRoute(_) | Change::AddRule(_) | Change::AddPolicyRule(_)
-                            ) => {}
-                    // Skip a routing rule if the kernel lacks policy routing or IPv6.
-                    Err(error)
-                        if [EOPNOTSUPP, EAFNOSUPPORT].contains(&error.errno)
-                            && matches!(change, Change::AddRule(_)) => {}
-                    Err(error) => return Err(explain(self.link_of(netns, change), netns, change, error)),
-                    Ok(()) => {}
+                if let Err(error) = answer
+                    && !is_harmless(change, &error)
+                {
+                    return Err(explain(self.link_of(netns, change), netns, change, error));
                 }
             }
         }
@@ -250,6 +240,17 @@ impl<'kernel> Session<'kernel> {
         // `directory` holds the sysctls of one link, like `net/ipv6/conf/cni0`.
         let is_off = self.kernel.sysctl(sysctl.netns, &format!("{directory}/disable_ipv6"))?;
         Ok(is_off.as_deref() == Some("1"))
+    }
+}
+
+/// Whether a queued `change` may fail with this `error`.
+fn is_harmless(change: &Change, error: &KernelError) -> bool {
+    match error.errno {
+        // An identical route or rule already exists.
+        EEXIST => matches!(change, Change::AddRoute(_) | Change::AddRule(_) | Change::AddPolicyRule(_)),
+        // Skip a routing rule if the kernel lacks policy routing or IPv6.
+        EOPNOTSUPP | EAFNOSUPPORT => matches!(change, Change::AddRule(_)),
+        _ => false,
     }
 }
 

@@ -13,14 +13,20 @@ pub(crate) fn host_end(kernel: &mut dyn Kernel, sandbox_end: &Link) -> Result<Op
     if sandbox_end.kind != LinkKind::Veth {
         return Ok(None);
     }
+    let is_peer = |link: &Link| link.kind == LinkKind::Veth && link.parent == sandbox_end.index;
     let link = kernel.link(Netns::Host, &LinkName::Index(sandbox_end.parent))?;
-    let Some(host_veth) =
-        link.filter(|host_veth| host_veth.kind == LinkKind::Veth && host_veth.parent == sandbox_end.index)
-    else {
-        return Ok(None);
-    };
+    let Some(host_veth) = link.filter(is_peer) else { return Ok(None) };
     let sandbox_id = kernel.sandbox_id()?;
     Ok(Some(host_veth).filter(|host_veth| sandbox_id.is_some() && host_veth.parent_netns == sandbox_id))
+}
+
+/// Returns the [`host_end`] of the sandbox's interface `ifname`. `None` also if the sandbox or the interface is gone.
+pub(crate) fn find_host_end(kernel: &mut dyn Kernel, ifname: &str) -> Result<Option<Link>, Error> {
+    if !kernel.has_sandbox() {
+        return Ok(None);
+    }
+    let Some(sandbox_end) = kernel.link_named(Netns::Sandbox, ifname)? else { return Ok(None) };
+    host_end(kernel, &sandbox_end)
 }
 
 /// Whether `link`, a link of the host, is a veth whose peer is in a dead network namespace. A busy kernel may take

@@ -69,7 +69,7 @@ fn may_have_links(kernel: &mut dyn Kernel, network: &Network) -> Result<bool, Er
         return Ok(true);
     }
     for name in &network.optional_links {
-        if kernel.link(Netns::Host, &LinkName::Name(name.clone()))?.is_some() {
+        if kernel.link_named(Netns::Host, name)?.is_some() {
             return Ok(true);
         }
     }
@@ -142,7 +142,7 @@ fn delete_selected_in_other_netns(
 /// The routes go through `access_link`, the host's own macvlan in a network with `hostAccess`.
 fn delete_routes(kernel: &mut dyn Kernel, network: &Network, is_garbage: &dyn Fn(u32) -> bool) -> Result<(), Error> {
     let Some(name) = &network.access_link else { return Ok(()) };
-    let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.clone()))? else { return Ok(()) };
+    let Some(link) = kernel.link_named(Netns::Host, name)? else { return Ok(()) };
     let routes = match kernel.routes(Netns::Host, link.index) {
         // Ignore ENODEV: a concurrent DEL of the last endpoint has just deleted the link, and with it the routes.
         Err(error) if error.errno == ENODEV => return Ok(()),

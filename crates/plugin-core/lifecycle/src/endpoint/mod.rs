@@ -195,7 +195,7 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
 /// Turns EEXIST from creating an endpoint's link into an error that says which name or VLAN ID is taken.
 fn name_taken(session: &mut Session<'_>, attachment: &AttachmentId, spec: &LinkSpec, error: KernelError) -> Error {
     let advice = format!("the container has an interface {} already; choose another CNI_IFNAME", attachment.ifname);
-    match session.kernel.link(spec.netns, &LinkName::Name(spec.name.clone())) {
+    match session.kernel.link_named(spec.netns, &spec.name) {
         Ok(Some(link)) if spec.netns == Netns::Sandbox && OwnerTag::read(&link.alias) != Some(attachment.tag()) => {
             Error::internal(format!("failed to create {} {:?}: file exists", spec.kind.name(), spec.name))
                 .with_details(advice)

@@ -29,7 +29,7 @@ pub(super) fn move_into_sandbox(
     // has left behind, and take it.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let kernel = lock.kernel();
-    if kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))?.is_some() {
+    if kernel.link_named(Netns::Sandbox, &attachment.ifname)?.is_some() {
         return Err(Error::internal(format!(
             "failed to move {device}: the container has an interface {} already",
             attachment.ifname
@@ -53,25 +53,18 @@ fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
         Error::internal(format!("failed to find host device: there is no interface {device}"))
             .with_details("another container may be using the interface; see: ip link show")
     };
-    let name = match kernel.link(Netns::Host, &LinkName::Name(device.to_owned()))? {
-        Some(link) => match HostSettings::read(&link.alias) {
-            None => return Ok(link),
-            Some(settings) => {
-                restore(kernel, &link, &settings)?;
-                settings.name
-            }
-        },
+    let link = match kernel.link_named(Netns::Host, device)? {
+        Some(link) => link,
         None => {
             // When a sandbox is deleted, the kernel moves the link back to the host, possibly under another name. Find
             // the link by its alias, in which ADD has saved the original name.
-            let links = kernel.links(Netns::Host, ALL_LINKS)?;
-            let mut returned_links = links.iter().filter_map(|link| Some((link, HostSettings::read(&link.alias)?)));
-            let (link, settings) = returned_links.find(|(_, settings)| settings.name == device).ok_or_else(missing)?;
-            restore(kernel, link, &settings)?;
-            settings.name
+            let was_device = |link: &Link| HostSettings::read(&link.alias).is_some_and(|saved| saved.name == device);
+            kernel.links(Netns::Host, ALL_LINKS)?.into_iter().find(was_device).ok_or_else(missing)?
         }
     };
-    kernel.link(Netns::Host, &LinkName::Name(name))?.ok_or_else(missing)
+    let Some(settings) = HostSettings::read(&link.alias) else { return Ok(link) };
+    restore(kernel, &link, &settings)?;
+    kernel.link(Netns::Host, &LinkName::Name(settings.name))?.ok_or_else(missing)
 }
 
 /// Gives the endpoint's link back to the host, with its old name and settings.
@@ -182,7 +175,7 @@ fn apply_in_order(kernel: &mut dyn Kernel, changes: impl IntoIterator<Item = Cha
 }
 
 fn refuse_taken(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
-    if kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.is_none() {
+    if kernel.link_named(Netns::Host, name)?.is_none() {
         return Ok(());
     }
     let error = KernelError::new(format!("give {name} back to the host"), EEXIST, "another interface has its name");

@@ -31,7 +31,7 @@ use crate::network::delete_if_unused;
 use crate::resources::bridge;
 use crate::resources::link::parent_or_master_index;
 use crate::session::Session;
-use crate::veth::{has_dead_peer, host_end};
+use crate::veth::{find_host_end, has_dead_peer};
 
 /// Deletes an endpoint, in these steps:
 ///
@@ -88,7 +88,7 @@ pub(super) fn free_name(kernel: &mut dyn Kernel, spec: &LinkSpec) -> Result<bool
         return Ok(false);
     }
     // The kernel may have deleted the veth since it has refused the name.
-    let Some(link) = kernel.link(Netns::Host, &LinkName::Name(spec.name.clone()))? else { return Ok(true) };
+    let Some(link) = kernel.link_named(Netns::Host, &spec.name)? else { return Ok(true) };
     if link.group != spec.group || !has_dead_peer(kernel, &link)? {
         return Ok(false);
     }
@@ -106,40 +106,32 @@ pub(crate) fn find(
     spec: &LinkSpec,
     previous: Option<&AddResult>,
 ) -> Result<Option<Link>, Error> {
-    if let Some(link) = kernel.link(Netns::Host, &LinkName::Name(spec.name.clone()))? {
+    if let Some(link) = kernel.link_named(Netns::Host, &spec.name)? {
         return Ok(Some(link));
     }
-    let on_host = previous.iter().flat_map(|result| &result.interfaces).filter(|link| link.sandbox.is_empty());
-    for listed in on_host.filter(|link| is_reference_name(&link.name)) {
+    let mut on_host = previous.into_iter().flat_map(AddResult::host_interfaces);
+    for listed in on_host.clone().filter(|link| is_reference_name(&link.name)) {
         // Look for a veth of the reference plugins that `cnm upgrade` has taken over. Such a veth keeps its random
         // name, but its alias has the tag that identifies this endpoint. If DEL missed the veth, the network would
         // still count as in use.
         //
         // Try the name from prevResult before looking into the container's namespace, which may already be deleted.
-        let link = kernel.link(Netns::Host, &LinkName::Name(listed.name.clone()))?;
+        let link = kernel.link_named(Netns::Host, &listed.name)?;
         if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(attachment.tag())) {
             return Ok(Some(link));
         }
     }
-    if !kernel.has_sandbox() || spec.kind != LinkKind::Veth {
+    if spec.kind != LinkKind::Veth {
         return Ok(None);
     }
-    let Some(sandbox_end) = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))? else {
-        return Ok(None);
-    };
-    let Some(host_veth) = host_end(kernel, &sandbox_end)? else { return Ok(None) };
+    let Some(host_veth) = find_host_end(kernel, &attachment.ifname)? else { return Ok(None) };
     // The sandbox's interface could belong to another network. Accept the pair only in these cases:
     // - prevResult lists the host's end.
     // - The host's end is named like a veth of the reference plugins, and is attached to the configured bridge (or to
     //   nothing, if the network has no bridge).
-    let is_listed = previous.is_some_and(|result| {
-        result.interfaces.iter().any(|link| link.sandbox.is_empty() && link.name == host_veth.name)
-    });
+    let is_listed = on_host.any(|link| link.name == host_veth.name);
     let is_attached = match &spec.master {
-        Some(master) => {
-            let master = kernel.link(Netns::Host, &LinkName::Name(master.clone()))?;
-            master.is_some_and(|master| master.index == host_veth.master)
-        }
+        Some(name) => kernel.link_named(Netns::Host, name)?.is_some_and(|master| master.index == host_veth.master),
         None => host_veth.master == 0,
     };
     Ok((is_listed || (is_attached && is_reference_name(&host_veth.name))).then_some(host_veth))
@@ -147,7 +139,7 @@ pub(crate) fn find(
 
 /// Whether a reference plugin has produced this result of ADD, judging by the name of the host's veth.
 pub(crate) fn is_from_reference_plugin(result: &AddResult) -> bool {
-    result.interfaces.iter().any(|link| link.sandbox.is_empty() && is_reference_name(&link.name))
+    result.host_interfaces().any(|link| is_reference_name(&link.name))
 }
 
 /// Whether `name` looks like a host veth of the reference plugins: `veth` and eight hexadecimal digits.
@@ -239,9 +231,9 @@ pub(crate) fn require_host_veth(
     spec: &LinkSpec,
     previous: &AddResult,
 ) -> Result<Link, Error> {
-    let may_be_host_veth = |link: &&Interface| link.sandbox.is_empty() && Some(&link.name) != spec.master.as_ref();
+    let may_be_host_veth = |link: &&Interface| Some(&link.name) != spec.master.as_ref();
     let mut link = session.link(Netns::Host, &spec.name)?;
-    if let (None, Some(listed)) = (&link, previous.interfaces.iter().find(may_be_host_veth)) {
+    if let (None, Some(listed)) = (&link, previous.host_interfaces().find(may_be_host_veth)) {
         // Check that the link really is a veth, because prevResult also lists the bridge. The search above skips the
         // currently configured bridge, but the configuration may have named another bridge at the time of ADD.
         link = session.link(Netns::Host, &listed.name)?.filter(|link| link.is_a(&spec.kind));

@@ -241,7 +241,7 @@ pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNe
     }
     // The checks below ignore the link `name` itself, which they recognise by its index. If that link does not exist
     // yet, use the default index 0. No real link has this index, so no link is ignored.
-    let link = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.unwrap_or_default();
+    let link = kernel.link_named(Netns::Host, name)?.unwrap_or_default();
     refuse_duplicate(kernel, name, &link, address)?;
     refuse_overlap(kernel, name, &link, address)
 }

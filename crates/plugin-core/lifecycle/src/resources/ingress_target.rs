@@ -27,9 +27,6 @@ pub(super) fn check(session: &mut Session<'_>, target: &IngressTarget) -> Result
 /// Deletes the DNAT rules with which the container accepts the routing mesh's connections on the interface
 /// `attachment.ifname`. The kernel does not delete these rules when the interface is deleted.
 pub(crate) fn delete(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<(), Error> {
-    if kernel.has_sandbox() {
-        // An empty list of addresses deletes the rules.
-        kernel.set_ingress_target(&IngressTarget { link: attachment.ifname.clone(), addresses: Vec::new() })?;
-    }
-    Ok(())
+    // An empty list of addresses deletes the rules.
+    Ok(kernel.set_ingress_target(&IngressTarget { link: attachment.ifname.clone(), addresses: Vec::new() })?)
 }

@@ -62,14 +62,12 @@ pub(super) fn check_existing(
     resources: &[SharedResource],
 ) -> Result<(), Error> {
     // Skip a network with a single link, to save a lookup: `ensure` checks that link before it changes anything.
-    if resources.iter().filter(|resource| matches!(resource, SharedResource::Link(_))).count() < 2 {
+    if resources.iter().filter_map(SharedResource::link).count() < 2 {
         return Ok(());
     }
 
-    for resource in resources {
-        if let SharedResource::Link(spec) = resource
-            && let Some(link) = find(session, spec)?
-        {
+    for spec in resources.iter().filter_map(SharedResource::link) {
+        if let Some(link) = find(session, spec)? {
             check_usable(session, network, lifetime, spec, &link)?;
         }
     }
@@ -186,14 +184,12 @@ fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, Kern
         return Ok(None);
     };
     // For a veth, `parent` is the index of the other end.
-    let link = session.kernel.link(Netns::Host, &LinkName::Index(peer.parent))?;
+    let Some(link) = session.kernel.link(Netns::Host, &LinkName::Index(peer.parent))? else { return Ok(None) };
     // In the kernel, this link has a different name than `spec.name`. Put it into the session's link cache under
     // `spec.name` anyway, because later lookups ask for that name.
-    let link = link.map(|link| Link { name: spec.name.clone(), ..link });
-    if let Some(link) = &link {
-        session.add_known(Netns::Host, link.clone());
-    }
-    Ok(link)
+    let link = Link { name: spec.name.clone(), ..link };
+    session.add_known(Netns::Host, link.clone());
+    Ok(Some(link))
 }
 
 /// Creates a shared link, or returns the one that another process has created meanwhile.
@@ -217,7 +213,7 @@ pub(super) fn create(session: &mut Session<'_>, network: &str, spec: &LinkSpec) 
         Err(error) => return Err(link_errors::refused_by_parent(session, spec, error)),
     }
 
-    let link = session.kernel.link(Netns::Host, &LinkName::Name(spec.name.clone()))?;
+    let link = session.kernel.link_named(Netns::Host, &spec.name)?;
     let link = link
         .ok_or_else(|| Error::new(Code::TryAgain, format!("another program has deleted {}; try again", spec.name)))?;
     session.add_created(Netns::Host, link.clone());
@@ -267,8 +263,7 @@ pub(crate) fn foreign_links(
     veth_alias: &str,
 ) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
-    for resource in resources {
-        let SharedResource::Link(spec) = resource else { continue };
+    for spec in resources.iter().filter_map(SharedResource::link) {
         let is_foreign = match find(session, spec)? {
             Some(link) => !is_created_by_cnm(&link),
             None => OwnerTag::foreign_links(veth_alias).any(|name| name == spec.name),
@@ -289,8 +284,7 @@ pub(crate) fn require_foreign(
     resources: &[SharedResource],
     foreign: &[String],
 ) -> Result<(), Error> {
-    for resource in resources {
-        let SharedResource::Link(spec) = resource else { continue };
+    for spec in resources.iter().filter_map(SharedResource::link) {
         let (state, action) = match find(session, spec)? {
             _ if !foreign.contains(&spec.name) => continue,
             None => ("is missing", "create it again"),
@@ -309,4 +303,18 @@ pub(super) fn check(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Er
     let link = find(session, spec)?.ok_or_else(|| missing(object()))?;
     let attached_to = parent_or_master_index(session, spec)?;
     compare_link(&link, spec, attached_to).map_err(|difference| drift(object(), difference))
+}
+
+/// Checks an unmanaged link: a host link, such as a bridge or a VRF, that a network uses but the administrator must
+/// have created.
+///
+/// The kind must be checked here, because the kernel would also attach a container's veth to the wrong kind of master,
+/// such as a bond.
+pub(crate) fn check_unmanaged(session: &mut Session<'_>, name: &str, kind: &str) -> Result<(), Error> {
+    let error = match session.link(Netns::Host, name)? {
+        Some(link) if link.kind.name() == kind => return Ok(()),
+        Some(_) => drift(format!("the interface {name}"), format!("is not a {kind}")),
+        None => missing(format!("the {kind} {name}")),
+    };
+    Err(error.with_details(format!("create a {kind}, or use an existing one; see: ip link show type {kind}")))
 }

@@ -10,10 +10,9 @@
 
 use cni_protocol::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
-use model::quote;
 use model::{
     ALL_LINKS, KernelError, Link, LinkInOtherNetns, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, OwnerTag, Parent,
-    SearchResult, Vxlan, is_network_alias, is_shared_group, network_alias, shared_group,
+    SearchResult, Vxlan, is_network_alias, is_shared_group, network_alias, quote, shared_group,
 };
 
 use crate::errors::NO_VLAN_FILTERING;
@@ -119,10 +118,7 @@ pub(crate) fn refused_by_parent(session: &mut Session<'_>, spec: &LinkSpec, erro
         return Error::from(error);
     };
     match error.errno {
-        EBUSY => {
-            let Error { code, msg, details } = parent_in_use(&spec.kind, &parent.name);
-            Error { code, msg: format!("{msg}: {error}"), details }
-        }
+        EBUSY => with_cause(parent_in_use(&spec.kind, &parent.name), &error),
         EINVAL => {
             let sibling = find_sibling(session, &spec.kind, parent);
             match sibling.and_then(|sibling| passthru_conflict(&spec.kind, parent, &sibling)) {
@@ -215,10 +211,12 @@ fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> 
 /// Returns the error for a parent whose MTU is too small, or that is not an Ethernet interface.
 fn unsuitable_parent(session: &mut Session<'_>, spec: &LinkSpec, parent: &Parent, error: &KernelError) -> Error {
     let mtu = session.link(parent.netns, &parent.name).ok().flatten().map_or(u32::MAX, |link| link.mtu);
-    check_mtu(spec.mtu, mtu).err().unwrap_or_else(|| {
-        let Error { code, msg, details } = not_ethernet(&spec.kind, &parent.name);
-        Error { code, msg: format!("{msg}: {error}"), details }
-    })
+    check_mtu(spec.mtu, mtu).err().unwrap_or_else(|| with_cause(not_ethernet(&spec.kind, &parent.name), error))
+}
+
+/// Appends the kernel's error to the message of `explanation`.
+fn with_cause(explanation: Error, cause: &KernelError) -> Error {
+    Error { msg: format!("{}: {cause}", explanation.msg), ..explanation }
 }
 
 pub(crate) fn not_ethernet(kind: &LinkKind, parent: &str) -> Error {

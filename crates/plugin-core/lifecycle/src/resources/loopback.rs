@@ -4,7 +4,7 @@
 //! requires that `lo` is the only link that is up.
 
 use cni_protocol::Error;
-use model::{ALL_LINKS, LinkName, Netns};
+use model::{ALL_LINKS, Netns};
 
 use crate::errors::{drift, missing};
 use crate::session::Session;
@@ -32,6 +32,6 @@ pub(super) fn check_only_loopback(session: &mut Session<'_>) -> Result<(), Error
     if let Some(link) = links.iter().find(|link| link.name != "lo" && link.up) {
         return Err(drift(format!("link {} in the sandbox", link.name), "is up, but this network allows only lo"));
     }
-    let lo = session.kernel.link(Netns::Sandbox, &LinkName::Name("lo".into()))?;
+    let lo = session.kernel.link_named(Netns::Sandbox, "lo")?;
     lo.map(drop).ok_or_else(|| missing("link lo in the sandbox"))
 }

@@ -19,7 +19,6 @@ pub(crate) mod routing;
 pub(crate) mod shaping;
 mod sysctl;
 pub(crate) mod tuning;
-pub(crate) mod unmanaged;
 mod up;
 
 use std::slice;
@@ -79,7 +78,7 @@ pub(crate) fn ensure_all(
     for resource in resources {
         match resource {
             SharedResource::Link(spec) => link::ensure(session, network, lifetime, spec)?,
-            SharedResource::Unmanaged { name, kind } => unmanaged::check(session, name, kind)?,
+            SharedResource::Unmanaged { name, kind } => link::check_unmanaged(session, name, kind)?,
             SharedResource::Parent { netns, name, mtu, created_as } => {
                 parent::ensure(session, network, *netns, name, *mtu, created_as.as_ref())?;
             }
@@ -147,7 +146,7 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
     for resource in resources {
         match resource {
             SharedResource::Link(spec) => link::check(session, spec)?,
-            SharedResource::Unmanaged { name, kind } => unmanaged::check(session, name, kind)?,
+            SharedResource::Unmanaged { name, kind } => link::check_unmanaged(session, name, kind)?,
             SharedResource::Parent { netns, name, mtu, created_as: _ } => parent::check(session, *netns, name, *mtu)?,
             SharedResource::Port { link, flags } => port::check(session, link, *flags)?,
             SharedResource::Vlans { link, vlans, keep_default } => vlans::check(session, link, vlans, *keep_default)?,

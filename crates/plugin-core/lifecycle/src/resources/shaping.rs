@@ -25,7 +25,7 @@ use model::{
 
 use crate::errors::{Failures, apply_all};
 use crate::session::Session;
-use crate::veth::host_end;
+use crate::veth::{find_host_end, host_end};
 
 pub(super) use compare::check;
 pub(crate) use ifb::remove_invalid;
@@ -114,15 +114,14 @@ fn plan_changes(
     if let (Some(limit), Some(ifb)) = (shaping.egress, ifb) {
         let alias = shaping.attachment.alias(&[]);
         changes.push(Change::Alias(LinkName::Index(ifb.index), alias));
-        changes.extend(
-            limiting_qdisc(limit, &shaping.limited, PacketAddress::Destination).into_iter().map(on_link(ifb.index)),
-        );
+        let qdisc = limiting_qdisc(limit, &shaping.limited, PacketAddress::Destination);
+        changes.extend(qdisc.into_iter().map(on_link(ifb.index)));
         changes.push(Change::Up(LinkName::Index(ifb.index), true));
         changes.extend(redirect(ifb.index).into_iter().map(on_link(host_veth)));
     }
     if let Some(limit) = shaping.ingress {
-        changes
-            .extend(limiting_qdisc(limit, &shaping.limited, PacketAddress::Source).into_iter().map(on_link(host_veth)));
+        let qdisc = limiting_qdisc(limit, &shaping.limited, PacketAddress::Source);
+        changes.extend(qdisc.into_iter().map(on_link(host_veth)));
     }
     changes
 }
@@ -144,11 +143,9 @@ fn limiting_qdisc(limit: RateLimit, limited: &LimitedTraffic, address: PacketAdd
         QdiscChange::CreateClass(unlimited_class),
         QdiscChange::CreateBfifo(UNLIMITED_CLASS, UNLIMITED_QUEUE),
     ];
-    list.extend(
-        subnets
-            .iter()
-            .map(|subnet| QdiscChange::CreateFilter(SubnetFilter { subnet: *subnet, address, class: subnet_class })),
-    );
+    for &subnet in subnets {
+        list.push(QdiscChange::CreateFilter(SubnetFilter { subnet, address, class: subnet_class }));
+    }
     list
 }
 
@@ -161,13 +158,12 @@ fn find_host_veth(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Er
                  pair, such as bridge, ptp or vxlan-overlay",
         ));
     }
-    let sandbox_end = kernel.link(Netns::Sandbox, &LinkName::Name(ifname.clone()))?;
+    let sandbox_end = kernel.link_named(Netns::Sandbox, ifname)?;
     let advice = "the `bandwidth` plugin needs a veth pair with one end on the host: put it after a plugin that \
                   creates such a pair, like bridge, ptp or vxlan-overlay";
-    let sandbox_end =
-        sandbox_end.filter(|sandbox_end| sandbox_end.parent != 0 && sandbox_end.kind == LinkKind::Veth).ok_or_else(
-            || Error::config(format!("container interface {ifname} has no veth peer")).with_details(advice),
-        )?;
+    let Some(sandbox_end @ Link { kind: LinkKind::Veth, parent: 1.., .. }) = sandbox_end else {
+        return Err(Error::config(format!("container interface {ifname} has no veth peer")).with_details(advice));
+    };
     let host_veth = host_end(kernel, &sandbox_end)?.ok_or_else(|| {
         Error::config(format!("veth peer with index {} is not in host ns", sandbox_end.parent)).with_details(advice)
     })?;
@@ -216,11 +212,5 @@ fn find_host_veth_index(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> R
     if let Some(host_veth) = kernel.link(Netns::Host, &LinkName::Name(attachment.host_link()))? {
         return Ok(Some(host_veth.index));
     }
-    if !kernel.has_sandbox() {
-        return Ok(None);
-    }
-    let Some(sandbox_end) = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))? else {
-        return Ok(None);
-    };
-    Ok(host_end(kernel, &sandbox_end)?.map(|host_veth| host_veth.index))
+    Ok(find_host_end(kernel, &attachment.ifname)?.map(|host_veth| host_veth.index))
 }

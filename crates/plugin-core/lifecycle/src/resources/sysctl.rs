@@ -29,7 +29,7 @@ pub(super) fn enable_arp_notify(session: &mut Session<'_>, link: &str) -> Result
 /// `disable_ipv6` only if necessary.
 pub(super) fn enable_ipv6(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
     for name in ["lo", link] {
-        let link = session.kernel.link(Netns::Sandbox, &LinkName::Name(name.to_owned()))?;
+        let link = session.kernel.link_named(Netns::Sandbox, name)?;
         if link.is_some_and(|link| link.ipv6_off) {
             let key = format!("net/ipv6/conf/{name}/disable_ipv6");
             session.write_sysctl(&Sysctl::optional(Netns::Sandbox, &key, "0"))?;

@@ -11,15 +11,15 @@ use std::fmt::Display;
 use cni_protocol::{Code, Error};
 use model::errno::{EACCES, ENOENT};
 use model::{
-    AttachmentId, Attributes, Kernel, KernelError, KernelNames, Link, LinkName, Netns, OwnerTag, SavedAttributes,
-    Tuning, is_same_sysctl_value,
+    AttachmentId, Attributes, Kernel, KernelError, KernelNames, Link, Netns, OwnerTag, SavedAttributes, Tuning,
+    is_same_sysctl_value,
 };
 
 use crate::errors::Failures;
 use crate::session::Session;
 
 fn find_link(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<Option<Link>, KernelError> {
-    kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))
+    kernel.link_named(Netns::Sandbox, &attachment.ifname)
 }
 
 /// Sets the sysctls, saves the settings of the link, then changes the link.

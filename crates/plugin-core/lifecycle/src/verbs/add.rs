@@ -7,7 +7,7 @@ use model::{
     RecordOccasion, Recorder, Sysctl,
 };
 
-use super::{chained, del, report, returning};
+use super::{chained, report, returning};
 use crate::errors::after_cleanup;
 use crate::resources::routing::route;
 use crate::resources::{self, firewall};
@@ -42,7 +42,7 @@ impl<D: Driver> Verbs<'_, D> {
                 Err(cause) => cause,
             };
             let Some(address) = returning::earlier_address(&cause) else {
-                return Err(after_cleanup(cause, del::undo(driver, kernel, ipam, attachment, link)));
+                return Err(after_cleanup(cause, self.undo(kernel, attachment, link)));
             };
 
             // The ordinary rollback would also remove the old interface's address and rules, which may be in use.
@@ -95,10 +95,7 @@ impl<D: Driver> PendingAdd<'_, D> {
             None => Vec::new(),
         };
 
-        let ipam_result = match ipam {
-            Some(ipam) => ipam.add()?,
-            None => AddResult::default(),
-        };
+        let ipam_result = ipam.map(Ipam::add).transpose()?.unwrap_or_default();
         // Copy the DHCP server's DNS settings before `driver.join` consumes the IPAM result.
         let dhcp_dns = ipam.is_some_and(Ipam::is_dhcp).then(|| ipam_result.dns.clone());
         let mut join = driver.join(attachment, sandbox, ipam_result)?;

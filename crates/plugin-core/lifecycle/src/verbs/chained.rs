@@ -29,16 +29,14 @@ pub fn add_chained<C: Chained>(
     attachment: &AttachmentId,
     previous: AddResult,
 ) -> Result<AddResult, Error> {
-    let host: &mut dyn Kernel = kernel;
-    let adjustment = plugin.adjust(attachment, previous, &RefCell::new(host))?;
+    let adjustment = plugin.adjust(attachment, previous, &RefCell::new(&mut *kernel))?;
     let intents = firewall::intents(&adjustment.endpoint);
 
-    let outcome = apply(kernel, attachment, adjustment, &intents);
-    if outcome.is_ok() {
-        save_record(plugin, kernel, attachment, &intents, RecordOccasion::Add);
-    }
-    outcome
-        .map_err(|cause| after_cleanup(cause, delete(&plugin.cleanups(attachment), kernel, attachment, &intents, &[])))
+    let result = apply(kernel, attachment, adjustment, &intents).map_err(|cause| {
+        after_cleanup(cause, delete(&plugin.cleanups(attachment), kernel, attachment, &intents, &[]))
+    })?;
+    save_record(plugin, kernel, attachment, &intents, RecordOccasion::Add);
+    Ok(result)
 }
 
 /// Saves the record of a plugin that has firewall rules.
@@ -105,11 +103,11 @@ pub fn del_chained<C: Chained>(
     attachment: &AttachmentId,
     previous: Option<AddResult>,
 ) -> Result<(), Error> {
-    let host: &mut dyn Kernel = kernel;
     let addresses: Vec<IpAddr> = previous.iter().flat_map(|result| &result.ips).map(|ip| ip.address.addr()).collect();
 
     // Treat a prevResult that the plugin rejects like a missing prevResult: DEL must not fail because of it.
-    let adjustment = previous.and_then(|previous| plugin.adjust(attachment, previous, &RefCell::new(host)).ok());
+    let adjustment =
+        previous.and_then(|previous| plugin.adjust(attachment, previous, &RefCell::new(&mut *kernel)).ok());
     let intents = adjustment.map(|adjustment| firewall::intents(&adjustment.endpoint)).unwrap_or_default();
     if let Some(name) = plugin.name_for_refusals(attachment) {
         kernel.firewall().save_refusals(&attachment.network, &name, &addresses);
@@ -167,6 +165,8 @@ fn delete(
             }
             Cleanup::Shaping => failures.add(shaping::delete(kernel, attachment)),
             Cleanup::Dns => failures.add(kernel.dns_server().and_then(|dns| dns.remove(attachment, addresses))),
+            // These objects are in the sandbox, so the kernel deletes them with the namespace.
+            Cleanup::SourceRouting | Cleanup::IngressTarget | Cleanup::VrfPort(_) if !kernel.has_sandbox() => {}
             Cleanup::SourceRouting => failures.add(source_routing::delete(kernel, attachment)),
             Cleanup::IngressTarget => failures.add(ingress_target::delete(kernel, attachment)),
             Cleanup::VrfPort(name) => failures.add(vrf::leave(kernel, attachment, name)),
@@ -223,8 +223,7 @@ pub fn repair_chained<C: Chained>(
     previous: AddResult,
     scope: Scope,
 ) -> Result<(), Error> {
-    let host: &mut dyn Kernel = kernel;
-    let mut adjustment = plugin.adjust(attachment, previous, &RefCell::new(host))?;
+    let mut adjustment = plugin.adjust(attachment, previous, &RefCell::new(&mut *kernel))?;
     scope.retain_covered(&mut adjustment.endpoint);
 
     let mut state = CallState::default();

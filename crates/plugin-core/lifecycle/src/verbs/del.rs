@@ -22,9 +22,6 @@ impl<D: Driver> Verbs<'_, D> {
     /// Disconnects a container's interface from the network. `previous` is the result of ADD, if the runtime has kept
     /// it.
     ///
-    /// With DHCP, the lease is released first, because the release is sent through the container's link. Any other IPAM
-    /// plugin is called last, so that no other container gets an address that is still in use.
-    ///
     /// # Errors
     /// Tries every step, and reports all failures in one error.
     pub fn del(
@@ -33,16 +30,12 @@ impl<D: Driver> Verbs<'_, D> {
         attachment: &AttachmentId,
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
-        let Self { driver, ipam, .. } = *self;
+        let driver = self.driver;
         let mut failures = Failures::default();
         // The MAC address is not needed to find the link.
         let endpoint = driver.endpoint(attachment, Mac::PLACEHOLDER);
 
-        if let Some(ipam) = ipam
-            && ipam.is_dhcp()
-        {
-            failures.add(ipam.del());
-        }
+        failures.add(self.ipam_before_links().map_or(Ok(()), Ipam::del));
 
         match &endpoint.link {
             Some(spec) if is_moved(spec) => failures.add(moved::give_back(kernel, attachment)),
@@ -70,65 +63,45 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
 
-        if let Some(ipam) = ipam
-            && !ipam.is_dhcp()
-        {
-            failures.add(ipam.del());
-        }
+        failures.add(self.ipam_after_links().map_or(Ok(()), Ipam::del));
         failures.into_result()
     }
-}
 
-/// Rolls back a failed ADD. `link_index` is the index of the container's host-side veth, if there is one. Calls the
-/// IPAM plugin at the same points as [`Verbs::del`].
-pub(crate) fn undo<D: Driver>(
-    driver: &D,
-    kernel: &mut dyn LockableKernel,
-    ipam: Option<&dyn Ipam>,
-    attachment: &AttachmentId,
-    link_index: Option<u32>,
-) -> Result<(), Error> {
-    let mut failures = Failures::default();
-    if let Some(ipam) = ipam
-        && ipam.is_dhcp()
-    {
-        failures.add(ipam.del());
-    }
-
-    match driver.endpoint(attachment, Mac::PLACEHOLDER).link {
-        Some(spec) if is_moved(&spec) => failures.add(moved::give_back(kernel, attachment)),
-        Some(spec) if spec.netns == Netns::Sandbox => {
-            in_sandbox::delete(kernel, attachment, &spec, &driver.network(), &mut failures);
-        }
-        Some(_) => {
-            let link = link_index.map(|index| Link { index, ..Link::default() });
-            let network = driver.network();
-            // Read the host-side veth's alias before the veth is deleted. The alias lists the container's IP addresses,
-            // which are needed to delete the container's neighbour entries on the bridge.
-            let link_with_alias = if let Some(link) = &link
-                && network.bridge_entries.is_some()
-            {
-                failures.or_default(kernel.link(Netns::Host, &LinkName::Index(link.index)))
-            } else {
-                None
-            };
-
-            // It is not known which firewall rules the failed ADD has created, so pass `None` as the list of intents.
-            // The firewall then searches the whole ruleset for this container's rules.
-            on_host::delete(kernel, attachment, &network, link.as_ref(), None, &mut failures);
-            if let (Some(bridge), Some(_)) = (&network.bridge_entries, &link) {
-                failures.add(bridge::entries::delete(kernel, bridge, link_with_alias.as_ref(), None));
+    /// Rolls back a failed ADD. `link_index` is the index of the container's host-side veth, if there is one.
+    pub(super) fn undo(
+        &self,
+        kernel: &mut dyn LockableKernel,
+        attachment: &AttachmentId,
+        link_index: Option<u32>,
+    ) -> Result<(), Error> {
+        let Some(index) = link_index else {
+            if self.driver.endpoint(attachment, Mac::PLACEHOLDER).link.is_some() {
+                // DEL needs no index to find a link in the sandbox.
+                return self.del(kernel, attachment, None);
             }
-        }
-        None => {}
-    }
+            return self.ipam.map_or(Ok(()), Ipam::del);
+        };
 
-    if let Some(ipam) = ipam
-        && !ipam.is_dhcp()
-    {
-        failures.add(ipam.del());
+        let mut failures = Failures::default();
+        failures.add(self.ipam_before_links().map_or(Ok(()), Ipam::del));
+
+        let network = self.driver.network();
+        // Read the host-side veth's alias before the veth is deleted. The alias lists the container's IP addresses,
+        // which are needed to delete the container's neighbour entries on the bridge.
+        let link_with_alias = match network.bridge_entries {
+            Some(_) => failures.or_default(kernel.link(Netns::Host, &LinkName::Index(index))),
+            None => None,
+        };
+        // It is not known which firewall rules the failed ADD has created, so pass `None` as the list of intents. The
+        // firewall then searches the whole ruleset for this container's rules.
+        on_host::delete(kernel, attachment, &network, Some(&Link { index, ..Link::default() }), None, &mut failures);
+        if let Some(bridge) = &network.bridge_entries {
+            failures.add(bridge::entries::delete(kernel, bridge, link_with_alias.as_ref(), None));
+        }
+
+        failures.add(self.ipam_after_links().map_or(Ok(()), Ipam::del));
+        failures.into_result()
     }
-    failures.into_result()
 }
 
 /// Brings down the links that ADD has brought up, for drivers that create no link and only bring up `lo`.

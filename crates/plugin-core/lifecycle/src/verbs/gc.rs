@@ -15,17 +15,11 @@ impl<D: Driver> Verbs<'_, D> {
     /// # Errors
     /// Tries every step, and reports all failures in one error.
     pub fn gc(&self, kernel: &mut dyn LockableKernel, name: &str, valid: &[AttachmentId]) -> Result<(), Error> {
-        let Self { driver, ipam, .. } = *self;
+        let driver = self.driver;
         let mut failures = Failures::default();
         let network = driver.network();
 
-        // Call the IPAM plugin `dhcp` before the links are deleted, because it sends each DHCPRELEASE through the
-        // container's link. Every other IPAM plugin is called afterwards.
-        if let Some(ipam) = ipam
-            && ipam.is_dhcp()
-        {
-            failures.add(ipam.gc(valid));
-        }
+        failures.add(self.ipam_before_links().map_or(Ok(()), |ipam| ipam.gc(valid)));
 
         // The cleanup depends on where the driver puts a container's link. To find that out, ask the driver to describe
         // the link of a placeholder container.
@@ -44,11 +38,7 @@ impl<D: Driver> Verbs<'_, D> {
             (_, None) => {}
         }
 
-        if let Some(ipam) = ipam
-            && !ipam.is_dhcp()
-        {
-            failures.add(ipam.gc(valid));
-        }
+        failures.add(self.ipam_after_links().map_or(Ok(()), |ipam| ipam.gc(valid)));
         failures.into_result()
     }
 }

@@ -45,4 +45,16 @@ impl<'a, D> Verbs<'a, D> {
     pub const fn with_scope(self, scope: Scope) -> Self {
         Self { scope, ..self }
     }
+
+    /// Returns the IPAM plugin if it must release addresses before the links are deleted: a DHCP client sends its
+    /// DHCPRELEASE through the container's link.
+    fn ipam_before_links(&self) -> Option<&dyn Ipam> {
+        self.ipam.filter(|ipam| ipam.is_dhcp())
+    }
+
+    /// Returns any other IPAM plugin. It is called last, so that no other container gets an address that is still in
+    /// use.
+    fn ipam_after_links(&self) -> Option<&dyn Ipam> {
+        self.ipam.filter(|ipam| !ipam.is_dhcp())
+    }
 }

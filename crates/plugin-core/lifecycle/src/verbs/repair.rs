@@ -7,8 +7,8 @@
 
 use cni_protocol::{AddResult, Code, Error, Interface, Request};
 use model::{
-    AttachmentId, Driver, Endpoint, HostLock, Intent, Join, Kernel, KernelNames, Link, LinkKind, LinkName, LinkSpec,
-    LockMode, LockableKernel, Mac, Netns, Network, OwnerTag, RecordOccasion, Recorder, SharedResource, leaving_group,
+    AttachmentId, Driver, Endpoint, HostLock, Intent, Join, Kernel, KernelNames, Link, LinkKind, LinkSpec, LockMode,
+    LockableKernel, Mac, Netns, Network, OwnerTag, RecordOccasion, Recorder, SharedResource, leaving_group,
 };
 
 use crate::endpoint::{in_sandbox, on_host};
@@ -36,21 +36,16 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, request, scope } = *self;
         let previous = &require_prev_result(driver, attachment, previous)?;
         let interface = previous_interface::<D>(kernel, attachment, sandbox, previous)?;
-        let mut endpoint = driver.endpoint(attachment, previous_mac(interface).unwrap_or(Mac::PLACEHOLDER));
-        let mut join = driver.join(attachment, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
-        let pending =
-            PendingRepair { attachment, endpoint: &endpoint, join: &join, previous, interface, request, scope };
+        let endpoint = driver.endpoint(attachment, previous_mac(interface).unwrap_or(Mac::PLACEHOLDER));
+        let join = driver.join(attachment, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
+        let mut pending = PendingRepair { attachment, endpoint, join, previous, interface, request, scope };
         let link = pending.find_link(kernel)?;
         if let Some(added_at) = request.map(Request::record_only_time).transpose()?.flatten() {
-            let is_on_host = endpoint.link.as_ref().is_some_and(|spec| spec.netns == Netns::Host);
+            let is_on_host = pending.endpoint.link.as_ref().is_some_and(|spec| spec.netns == Netns::Host);
             if is_on_host && let Some(host_veth) = link {
                 let intents = pending.list_intents(kernel, Some(&host_veth.name))?;
-                kernel.firewall().save_record(
-                    Recorder::Driver { veth: host_veth.index },
-                    attachment,
-                    &intents,
-                    RecordOccasion::Missing(added_at),
-                );
+                let recorder = Recorder::Driver { veth: host_veth.index };
+                kernel.firewall().save_record(recorder, attachment, &intents, RecordOccasion::Missing(added_at));
             }
             return Ok(());
         }
@@ -58,32 +53,25 @@ impl<D: Driver> Verbs<'_, D> {
         // A failure to reserve the addresses again normally ends the repair at once. DHCP is the exception: its server
         // may be unreachable because of the very fault that is to be repaired. So after a DHCP error, continue, and
         // return the error at the end.
-        let ipam_outcome = match ipam {
-            Some(ipam) if ipam.is_dhcp() => restore_addresses(ipam),
-            Some(ipam) => {
-                restore_addresses(ipam)?;
-                Ok(())
-            }
-            None => Ok(()),
-        };
+        let ipam_outcome = ipam.map_or(Ok(()), restore_addresses);
+        if ipam_outcome.is_err() && !ipam.is_some_and(Ipam::is_dhcp) {
+            return ipam_outcome;
+        }
         // If the DHCP lease could not be restored, the container must not get its IP address back. In that case, repair
         // only the objects on the host, and leave the container's namespace alone.
-        let scope = if ipam_outcome.is_ok() { scope } else { Scope::Host };
-        scope.retain_covered(&mut endpoint.resources);
-        scope.retain_covered(&mut join.endpoint);
-
-        let pending =
-            PendingRepair { attachment, endpoint: &endpoint, join: &join, previous, interface, request, scope };
+        pending.scope = if ipam_outcome.is_ok() { scope } else { Scope::Host };
+        pending.scope.retain_covered(&mut pending.endpoint.resources);
+        pending.scope.retain_covered(&mut pending.join.endpoint);
         pending.repair(kernel, driver.network(), &link.unwrap_or_default().alias).and(ipam_outcome)
     }
 }
 
 struct PendingRepair<'a> {
     attachment: &'a AttachmentId,
-    endpoint: &'a Endpoint,
+    endpoint: Endpoint,
     /// The kernel objects that ADD derives from the container's IP addresses, such as the gateway address, routes and
     /// masquerading rules.
-    join: &'a Join,
+    join: Join,
     /// The result of ADD.
     previous: &'a AddResult,
     /// The container's interface, as the result of ADD lists it.
@@ -98,7 +86,7 @@ impl PendingRepair<'_> {
     ///
     /// `alias` is the current alias of the link that [`Self::find_link`] returns, such as the host-side veth.
     fn repair(&self, kernel: &mut dyn LockableKernel, mut network: Network, alias: &str) -> Result<(), Error> {
-        let Self { attachment, endpoint, join, previous, .. } = *self;
+        let Self { attachment, ref endpoint, ref join, previous, .. } = *self;
         let mut state = CallState::default();
 
         // Hold the host lock, so that another container's DEL cannot delete shared links, such as the bridge, that were
@@ -130,14 +118,10 @@ impl PendingRepair<'_> {
         let intents = self.list_intents(kernel, host_veth.as_deref())?;
         firewall::repair(kernel, attachment, &intents)?;
         if let Some(name) = host_veth
-            && let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name))?
+            && let Some(link) = kernel.link_named(Netns::Host, &name)?
         {
-            kernel.firewall().save_record(
-                Recorder::Driver { veth: link.index },
-                attachment,
-                &intents,
-                RecordOccasion::Repair,
-            );
+            let recorder = Recorder::Driver { veth: link.index };
+            kernel.firewall().save_record(recorder, attachment, &intents, RecordOccasion::Repair);
         }
 
         let session = &mut Session::new(kernel, &mut state);
@@ -209,8 +193,7 @@ impl PendingRepair<'_> {
                 && matches!(spec.kind, LinkKind::Bridge { .. })
                 && session.link(Netns::Host, &spec.name)?.is_none()
             {
-                let bridge =
-                    self.previous.interfaces.iter().find(|link| link.sandbox.is_empty() && link.name == spec.name);
+                let bridge = self.previous.host_interfaces().find(|link| link.name == spec.name);
                 spec.mac = previous_mac(bridge).or(spec.mac);
             }
         }
@@ -220,8 +203,8 @@ impl PendingRepair<'_> {
     /// Restores the settings of the container's link, and then verifies them as CHECK does. `alias` is the alias that
     /// the host-side veth should have. Returns the name of that veth, if there is one.
     fn repair_link(&self, session: &mut Session<'_>, alias: String) -> Result<Option<String>, Error> {
-        let Self { attachment, endpoint, previous, interface, scope, .. } = *self;
-        let Some(spec) = &endpoint.link else { return Ok(None) };
+        let Self { attachment, previous, interface, scope, .. } = *self;
+        let Some(spec) = &self.endpoint.link else { return Ok(None) };
         // Clear the link cache here, so that the repair sees the current links. Clear it again after the repair, so
         // that the final check sees the changes.
         session.clear_cache();

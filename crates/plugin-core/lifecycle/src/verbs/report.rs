@@ -47,7 +47,7 @@ fn add_link(
     link: &Link,
     sandbox: &str,
 ) -> Result<(), Error> {
-    let mut interface = Interface { name: link.name.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
+    let mut interface = Interface::in_sandbox(&link.name, sandbox);
     describe(&mut interface, link);
 
     let index = result.interfaces.len();

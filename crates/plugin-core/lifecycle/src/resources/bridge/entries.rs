@@ -73,7 +73,7 @@ pub(crate) fn delete(
 /// Deletes the bridge's neighbour entries whose IP address belongs to no endpoint on the bridge. Such entries remain if
 /// a container's namespace was deleted before DEL.
 pub(crate) fn delete_stale(kernel: &mut dyn Kernel, bridge: &str) -> Result<(), Error> {
-    let Some(bridge_link) = kernel.link(Netns::Host, &LinkName::Name(bridge.to_owned()))? else { return Ok(()) };
+    let Some(bridge_link) = kernel.link_named(Netns::Host, bridge)? else { return Ok(()) };
     // List the neighbours before the ports, so that the entries of a concurrent ADD never look stale. ADD writes the
     // container's addresses into the port's alias first, and adds the neighbour entries afterwards. So if `neighbours`
     // has a new entry, `ports` already has the alias with that entry's address.

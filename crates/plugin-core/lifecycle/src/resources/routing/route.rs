@@ -156,11 +156,8 @@ fn choose_default_metric(session: &mut Session<'_>, request: Option<&Request>, r
 
     let competing_routes = routes_of_other_links(session, route)?;
     if route.priority == 0 {
-        return Ok(competing_routes
-            .iter()
-            .map(|competing| competing.priority.saturating_add(1))
-            .max()
-            .unwrap_or_default());
+        let highest = competing_routes.iter().map(|competing| competing.priority).max();
+        return Ok(highest.map_or(0, |metric| metric.saturating_add(1)));
     }
     Ok(free_metric(&competing_routes, route.priority))
 }

@@ -14,8 +14,8 @@ use cni_protocol::Error;
 use ipnet::IpNet;
 use model::errno::{ENOENT, ESRCH};
 use model::{
-    ALL_LINKS, AttachmentId, Change, Family, KeptRoutes, Kernel, LinkName, Netns, PolicyRule, Route, Source,
-    SourceRouting, SourceRule,
+    ALL_LINKS, AttachmentId, Change, Family, KeptRoutes, Kernel, Netns, PolicyRule, Route, Source, SourceRouting,
+    SourceRule,
 };
 
 use crate::errors::{apply_all, missing};
@@ -251,14 +251,11 @@ pub(crate) fn check(session: &mut Session<'_>, routing: &SourceRouting) -> Resul
 /// Deletes the routing rules for the addresses of the container's interface. The routes need no cleanup: the kernel
 /// deletes them with the interface.
 pub(crate) fn delete(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<(), Error> {
-    if !kernel.has_sandbox() {
-        return Ok(());
-    }
     // These rules name the interface, so they are found without it.
     let rules = list_bound_sockets_rules(kernel, &attachment.ifname)?;
     apply_all(kernel, Netns::Sandbox, &Vec::from_iter(rules.into_iter().map(Change::DeletePolicyRule)), &[ENOENT])?;
 
-    let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))? else { return Ok(()) };
+    let Some(link) = kernel.link_named(Netns::Sandbox, &attachment.ifname)? else { return Ok(()) };
     let addresses = kernel.addresses(Netns::Sandbox, link.index)?;
 
     let mut rules = kernel.source_rules()?;

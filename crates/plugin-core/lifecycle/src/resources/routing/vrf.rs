@@ -8,7 +8,6 @@
 use std::net::IpAddr;
 
 use cni_protocol::Error;
-use ipnet::IpNet;
 use model::configuration::MAX_LINK_NAME;
 use model::errno::{EEXIST, EINVAL, ENODEV, ESRCH};
 use model::{
@@ -18,6 +17,7 @@ use model::{
 
 use super::source_routing::{KERNEL_TABLES, TABLE_MAIN};
 use crate::errors::{apply_all, drift, missing};
+use crate::resources::address::is_link_local;
 use crate::session::Session;
 
 struct Vrf {
@@ -166,14 +166,13 @@ fn unused_table(kernel: &mut dyn Kernel) -> Result<u32, Error> {
 /// The result omits what the kernel creates again by itself: link-local addresses, and the routes to the link's own
 /// subnets.
 fn removed_by_kernel(kernel: &mut dyn Kernel, link: &Link) -> Result<(Vec<Address>, Vec<Route>), Error> {
-    let is_link_local = |net: &IpNet| matches!(net, IpNet::V6(net) if net.addr().is_unicast_link_local());
     let mut addresses = kernel.addresses(Netns::Sandbox, link.index)?;
-    addresses.retain(|address| !is_link_local(address));
+    addresses.retain(|address| !is_link_local(*address));
 
     let mut routes = kernel.routes(Netns::Sandbox, link.index)?;
     let is_subnet = |route: &Route| {
         route.gateway.is_none()
-            && (is_link_local(&route.dst) || addresses.iter().any(|address| address.trunc() == route.dst.trunc()))
+            && (is_link_local(route.dst) || addresses.iter().any(|address| address.trunc() == route.dst.trunc()))
     };
     routes.retain(|route| !is_subnet(route));
     // On-link routes first: the kernel refuses a gateway that it has no route to.
@@ -206,13 +205,9 @@ pub(crate) fn check(session: &mut Session<'_>, config: &VrfPort) -> Result<(), E
 
 /// Removes the container's interface from the VRF `name`. If the VRF has no other interface, deletes the VRF.
 pub(crate) fn leave(kernel: &mut dyn Kernel, attachment: &AttachmentId, name: &str) -> Result<(), Error> {
-    if !kernel.has_sandbox() {
+    let Some(vrf @ Link { kind: LinkKind::Vrf { .. }, .. }) = kernel.link_named(Netns::Sandbox, name)? else {
         return Ok(());
-    }
-    let Some(vrf) = kernel.link(Netns::Sandbox, &LinkName::Name(name.to_owned()))? else { return Ok(()) };
-    if !matches!(vrf.kind, LinkKind::Vrf { .. }) {
-        return Ok(());
-    }
+    };
 
     let ports = kernel.links(Netns::Sandbox, vrf.index)?;
     let (leaving, staying): (Vec<&Link>, Vec<&Link>) = ports.iter().partition(|port| port.name == attachment.ifname);

@@ -16,32 +16,18 @@ use model::{
 
 use crate::deletion::delete_links_of_network;
 
-/// Who has created a link: cnm, the reference plugin, or another program.
+/// Whether the reference plugin has created the ifb device `link`; it is then unknown for which of the container's
+/// interfaces. cnm always sets a link group, whereas the reference plugin sets neither a group nor an alias.
+fn is_from_reference_plugin(link: &Link) -> bool {
+    link.kind == LinkKind::Ifb && link.group == 0 && link.alias.is_empty()
+}
+
+/// Whether cnm has created `link` as the ifb device of `attachment`.
 ///
 /// cnm looks up an attachment's ifb device by name, but a matching name does not prove that the link belongs to the
 /// attachment. For example, the name is the same for all of a container's interfaces in one network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Creator {
-    /// cnm created the device for this attachment.
-    ThisAttachment,
-    /// The reference plugin created the device for the same container, but it is unknown for which interface.
-    Reference,
-    /// Another program created the link, or cnm created it for another attachment.
-    Other,
-}
-
-/// Determines who created `link`. cnm always sets a link group, whereas the reference plugin sets neither a group nor
-/// an alias.
-fn creator(link: &Link, attachment: &AttachmentId) -> Creator {
-    if link.kind != LinkKind::Ifb {
-        Creator::Other
-    } else if link.group == 0 && link.alias.is_empty() {
-        Creator::Reference
-    } else if link.mac == Some(attachment.ifb_mac()) {
-        Creator::ThisAttachment
-    } else {
-        Creator::Other
-    }
+fn is_ifb_of(link: &Link, attachment: &AttachmentId) -> bool {
+    link.kind == LinkKind::Ifb && !is_from_reference_plugin(link) && link.mac == Some(attachment.ifb_mac())
 }
 
 /// Creates an attachment's ifb device, or returns the existing device if an earlier ADD has created it.
@@ -63,7 +49,7 @@ pub(super) fn create(kernel: &mut dyn Kernel, attachment: &AttachmentId, mtu: u3
             Ok(created) => return Ok(Link { name, index: created.index, ..Link::default() }),
             Err(error) if error.errno == EEXIST => {
                 let link = kernel.link(Netns::Host, &LinkName::Name(name))?;
-                if let Some(link) = link.filter(|link| creator(link, attachment) == Creator::ThisAttachment) {
+                if let Some(link) = link.filter(|link| is_ifb_of(link, attachment)) {
                     return Ok(link);
                 }
                 refusal = Some(error);
@@ -82,10 +68,11 @@ pub(super) fn find(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result
     let mut reference = None;
     for name in [attachment.ifb_name(), attachment.second_ifb_name()] {
         let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name))? else { continue };
-        match creator(&link, attachment) {
-            Creator::ThisAttachment => return Ok(Some(link)),
-            Creator::Reference => reference = Some(link),
-            Creator::Other => {}
+        if is_ifb_of(&link, attachment) {
+            return Ok(Some(link));
+        }
+        if is_from_reference_plugin(&link) {
+            reference = Some(link);
         }
     }
     Ok(reference)

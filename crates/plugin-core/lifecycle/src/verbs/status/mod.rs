@@ -17,17 +17,17 @@ use std::collections::BTreeSet;
 
 use cni_protocol::json::Json;
 use cni_protocol::{AddResult, Code, Error, Request};
+use itertools::Itertools;
 use model::errno::EOPNOTSUPP;
-use model::quote;
 use model::{
-    AttachmentId, Driver, Endpoint, Join, Kernel, KernelFeature, Link, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode,
-    Need, Netns, Network, Parent, SharedResource,
+    AttachmentId, Driver, Endpoint, Join, Kernel, KernelFeature, Link, LinkKind, LinkSpec, Mac, MacvlanMode, Need,
+    Netns, Network, Parent, SharedResource, quote,
 };
 
 use crate::errors::NO_VLAN_FILTERING;
 use crate::resources::address::refuse_conflict;
+use crate::resources::link;
 use crate::resources::link_errors::{check_mtu, find_conflict};
-use crate::resources::{link, unmanaged};
 use crate::session::{CallState, Session};
 use crate::{Ipam, Verbs};
 use sample_ipam_result::sample_ipam_result;
@@ -157,7 +157,7 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
         Need::AllowLists => kernel.firewall().can_restrict().map_err(not_available),
         Need::Forwarding(backend) => kernel.firewall().can_forward(backend).map_err(not_available),
         Need::Parent(name) => refuse_down(&find_parent(kernel, &name)?),
-        Need::NotDown(name) => match kernel.link(Netns::Host, &LinkName::Name(name.clone()))? {
+        Need::NotDown(name) => match kernel.link_named(Netns::Host, &name)? {
             Some(link) if !link.up => Err(Error::new(Code::LimitedConnectivity, format!("{name} is down"))
                 .with_details(format!("the containers on {name} are cut off; run: ip link set {} up", quote(&name)))),
             _ => Ok(()),
@@ -202,7 +202,7 @@ fn check_addresses(session: &mut Session<'_>, resources: &[SharedResource]) -> R
 
 /// Checks that a bridge has VLAN filtering on, or can be created with it.
 fn check_bridge_filters_vlans(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
-    match kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.map(|link| link.kind) {
+    match kernel.link_named(Netns::Host, name)?.map(|link| link.kind) {
         None => check_vlan_filtering(kernel),
         Some(LinkKind::Bridge { vlan_filtering: false }) => {
             let advice = format!("switch it on with: ip link set {} type bridge vlan_filtering 1", quote(name));
@@ -230,10 +230,7 @@ fn check_links(
     endpoint: Option<&LinkSpec>,
     problems: Problems,
 ) -> Result<(), Error> {
-    let shared = network.resources.iter().filter_map(|resource| match resource {
-        SharedResource::Link(spec) => Some(spec),
-        _ => None,
-    });
+    let shared = network.resources.iter().filter_map(SharedResource::link);
     let features: BTreeSet<_> = shared.chain(endpoint).filter_map(|link| KernelFeature::of_link(&link.kind)).collect();
     check_kernel_features(kernel, features)?;
 
@@ -251,7 +248,7 @@ fn check_links(
             check_parent(kernel, name, *mtu, created_as.as_ref(), endpoint)?;
         }
         if let SharedResource::Unmanaged { name, kind } = resource {
-            unmanaged::check(&mut Session::new(kernel, &mut CallState::default()), name, kind)
+            link::check_unmanaged(&mut Session::new(kernel, &mut CallState::default()), name, kind)
                 .map_err(into_not_available)?;
             check_need(kernel, Need::NotDown(name.clone()))?;
         }
@@ -269,7 +266,7 @@ fn check_parent(
     created_as: Option<&LinkSpec>,
     endpoint: Option<&LinkSpec>,
 ) -> Result<(), Error> {
-    let is_missing = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.is_none();
+    let is_missing = kernel.link_named(Netns::Host, name)?.is_none();
     if is_missing && let Some(vlan) = created_as {
         // ADD would create the missing parent as a VLAN interface, such as `eth0.100` on the trunk `eth0`. So check the
         // trunk instead: the VLAN interface would inherit the trunk's MTU, and could not come up while the trunk is
@@ -282,9 +279,9 @@ fn check_parent(
     let parent = find_parent(kernel, name)?;
     check_mtu(mtu, parent.mtu).map_err(into_not_available)?;
     if let Some(link) = endpoint {
-        let mut state = CallState::default();
         let place = Parent { name: name.to_owned(), netns: Netns::Host };
-        if let Some(conflict) = find_conflict(&mut Session::new(kernel, &mut state), &link.kind, &place) {
+        if let Some(conflict) = find_conflict(&mut Session::new(kernel, &mut CallState::default()), &link.kind, &place)
+        {
             return Err(into_not_available(conflict));
         }
     }
@@ -292,7 +289,7 @@ fn check_parent(
 }
 
 fn find_parent(kernel: &mut dyn Kernel, name: &str) -> Result<Link, Error> {
-    kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.ok_or_else(|| {
+    kernel.link_named(Netns::Host, name)?.ok_or_else(|| {
         Error::new(Code::NotAvailable, format!("the parent interface {name} is missing"))
             .with_details(format!("create it, or change the network's parent; see: ip link show {}", quote(name)))
     })
@@ -322,10 +319,9 @@ fn check_kernel_features(
         return Ok(());
     }
 
-    let modules: Vec<&str> = missing.iter().map(|feature| feature.module()).collect();
-    let names: Vec<String> = missing.iter().map(KernelFeature::to_string).collect();
-    let advice = format!("run: modprobe -a {}; if a module is not found, boot a kernel that has it", modules.join(" "));
-    Err(Error::new(Code::NotAvailable, format!("the running kernel lacks {}", names.join(", "))).with_details(advice))
+    let modules = missing.iter().map(|feature| feature.module()).join(" ");
+    let advice = format!("run: modprobe -a {modules}; if a module is not found, boot a kernel that has it");
+    Err(not_available(format!("the running kernel lacks {}", missing.iter().join(", "))).with_details(advice))
 }
 
 /// Checks that the kernel supports VLAN filtering on bridges.
