@@ -1,4 +1,4 @@
-//! The output of `container inspect`. Docker and podman describe containers alike.
+//! The output of `container inspect`, and the events of containers. Docker and podman describe containers alike.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -251,6 +251,26 @@ pub struct RequestedAddresses {
     ipv4: String,
     #[serde(rename = "IPv6Address")]
     ipv6: String,
+}
+
+/// What an engine reports about the container with an id. Events come late, twice or never.
+#[derive(Debug, Clone)]
+pub enum Event {
+    /// The container may have changed. For example, it was started, paused or renamed, or has a new health.
+    Changed(String),
+    /// The engine has sent a signal.
+    Signalled(SentSignal),
+}
+
+/// A signal that an engine has sent to a container.
+#[derive(Debug, Clone)]
+pub struct SentSignal {
+    /// The container's id.
+    pub container: String,
+    /// The signal's number.
+    pub number: i32,
+    /// When the engine has sent the signal.
+    pub time: SystemTime,
 }
 
 /// Converts the status of an engine's health check. A container without a check has an empty status.

@@ -26,7 +26,15 @@ pub fn read_error(path: &Path, error: &io::Error) -> Error {
     Error { code, ..Error::io("read", path, error) }
 }
 
-/// Reads an engine's file. Returns `None` after any error, because the content only improves a message.
+/// Converts the `outcome` of reading `path` to `None` if the path is missing, or is not meant for this user.
+pub(crate) fn if_present<T>(path: &Path, outcome: io::Result<T>) -> Result<Option<T>, Error> {
+    match outcome {
+        Err(error) if is_failed_read(&error) => Err(read_error(path, &error)),
+        outcome => Ok(outcome.ok()),
+    }
+}
+
+/// Reads an engine's file. Returns `None` after any error, for callers that can do without the content.
 pub(crate) fn read_json<T: DeserializeOwned>(file: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(file).ok()?).ok()
 }

@@ -11,7 +11,7 @@ use system::programs::{self, query};
 use system::running::{processes_matching, start_time};
 
 use super::settings::{Section, flag_value, matching_files, read_file, read_words};
-use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
+use super::{CniSettings, NetworkBackend};
 
 const PROGRAM: &str = "containerd";
 const CONFIG_FILE: &str = "/etc/containerd/config.toml";
@@ -158,13 +158,10 @@ fn read_backend(dump: &Section, main_file: &Path) -> Result<NetworkBackend, Erro
     }
 
     let syntax = Syntax::read(main_file, dump, &cni)?;
-    Ok(NetworkBackend::Cni(CniSettings {
-        plugin_dirs,
-        network_dir: cni.get("conf_dir")?.unwrap_or_else(|| NETWORK_DIR.into()),
-        used_files: if cni.get("max_conf_num")?.unwrap_or(1) == 1 { UsedFiles::First } else { UsedFiles::Any },
-        unread_file: None,
-        containerd_syntax: Some(syntax),
-    }))
+    let mut settings = CniSettings::new(plugin_dirs, cni.get("conf_dir")?);
+    settings.uses_first_file_only = cni.get("max_conf_num")?.unwrap_or(1) == 1;
+    settings.containerd_syntax = Some(syntax);
+    Ok(NetworkBackend::Cni(settings))
 }
 
 impl Syntax {

@@ -6,8 +6,8 @@ use cni_protocol::Error;
 use system::programs;
 use system::running::processes_named;
 
-use super::settings::{Section, flag_value, matching_files, read_words};
-use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
+use super::settings::{Section, flag_value, matching_files, read_file, read_words};
+use super::{CniSettings, NetworkBackend};
 
 pub(super) const PROGRAM: &str = "crio";
 const CONFIG_FILE: &str = "/etc/crio/crio.conf";
@@ -37,18 +37,14 @@ fn check_files_apply() -> Result<(), Error> {
 }
 
 fn read_settings() -> Result<CniSettings, Error> {
-    let mut files = vec![PathBuf::from(CONFIG_FILE)];
-    files.extend(matching_files(Path::new(DROP_IN_FILES))?);
-    let network = Section::read(&files, &["crio", "network"])?;
+    // A later file overrides the earlier ones.
+    let mut network = Section::default();
+    for file in [vec![CONFIG_FILE.into()], matching_files(Path::new(DROP_IN_FILES))?].concat() {
+        network.0.extend(read_file(&file)?.table(&["crio", "network"]).unwrap_or_default().0);
+    }
 
     let mut plugin_dirs = network.directories("plugin_dirs", &[PLUGIN_DIR])?;
     plugin_dirs.extend(network.get::<PathBuf>("plugin_dir")?);
-    Ok(CniSettings {
-        plugin_dirs,
-        network_dir: network.get("network_dir")?.unwrap_or_else(|| NETWORK_DIR.into()),
-        // CRI-O skips the files whose plugins it lacks, and `cni_default_network` can name any file's network.
-        used_files: UsedFiles::Any,
-        unread_file: None,
-        containerd_syntax: None,
-    })
+    // CRI-O may use any file: it skips those whose plugins it lacks, and `cni_default_network` can name any network.
+    Ok(CniSettings::new(plugin_dirs, network.get("network_dir")?))
 }

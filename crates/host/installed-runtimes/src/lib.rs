@@ -10,7 +10,6 @@ pub mod podman;
 pub mod remedy;
 mod settings;
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
@@ -24,11 +23,13 @@ use system::running::{processes_named, start_time};
 const NETWORK_DIR: &str = "/etc/cni/net.d";
 
 /// A runtime whose settings cnm can read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum RuntimeKind {
     /// containerd's CRI service, which kubelet uses. `ctr` and nerdctl call plugins themselves.
     Containerd,
     /// CRI-O.
+    #[strum(to_string = "CRI-O")]
     Crio,
     /// Root's podman.
     Podman,
@@ -43,16 +44,6 @@ impl RuntimeKind {
             Self::Podman => return None,
         };
         processes.iter().filter_map(|process| start_time(process).ok()).max()
-    }
-}
-
-impl fmt::Display for RuntimeKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Containerd => "containerd",
-            Self::Crio => "CRI-O",
-            Self::Podman => "podman",
-        })
     }
 }
 
@@ -87,17 +78,11 @@ pub struct CniSettings {
     pub plugin_dirs: Vec<PathBuf>,
     /// The directory of the network files.
     pub network_dir: PathBuf,
-    used_files: UsedFiles,
+    /// Whether the runtime uses only the first file of its network directory.
+    uses_first_file_only: bool,
     /// A file that has changed since the daemon's start. The other fields then describe the daemon after a restart.
     unread_file: Option<PathBuf>,
     containerd_syntax: Option<containerd::Syntax>,
-}
-
-/// Which files of its network directory a runtime may use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum UsedFiles {
-    First,
-    Any,
 }
 
 /// Finds the runtimes that are installed or running. Needs root.
@@ -126,6 +111,11 @@ impl InstalledRuntime {
 }
 
 impl CniSettings {
+    fn new(plugin_dirs: Vec<PathBuf>, network_dir: Option<PathBuf>) -> Self {
+        let network_dir = network_dir.unwrap_or_else(|| NETWORK_DIR.into());
+        Self { plugin_dirs, network_dir, uses_first_file_only: false, unread_file: None, containerd_syntax: None }
+    }
+
     /// Fails if the running daemon may have other settings, because it has not read its files again.
     pub fn check_in_force(&self) -> Result<(), Error> {
         let Some(file) = &self.unread_file else { return Ok(()) };
@@ -145,7 +135,7 @@ impl CniSettings {
         if network.is_built_in() || network.is_from_cached_result || !is_in_directory {
             return false;
         }
-        if self.used_files == UsedFiles::Any {
+        if !self.uses_first_file_only {
             return true;
         }
 

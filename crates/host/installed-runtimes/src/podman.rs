@@ -9,7 +9,7 @@ use system::file::file_names;
 use system::programs::{self, read_version};
 
 use super::settings::directories_or_default;
-use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
+use super::{CniSettings, NetworkBackend};
 
 /// podman's default search path for network drivers.
 pub const DRIVER_PATH: &str =
@@ -41,13 +41,8 @@ fn read_backend(program: &Path) -> Result<NetworkBackend, Error> {
     settings.check_syntax()?;
 
     let default_dirs = if version < (3, 4) { PLUGIN_DIRS_BEFORE_3_4 } else { PLUGIN_DIRS };
-    let cni = CniSettings {
-        plugin_dirs: directories(&settings, "cni_plugin_dirs", default_dirs)?,
-        network_dir: settings.string("network", "network_config_dir").as_deref().unwrap_or(NETWORK_DIR).into(),
-        used_files: UsedFiles::Any,
-        unread_file: None,
-        containerd_syntax: None,
-    };
+    let network_dir = settings.string("network", "network_config_dir").map(PathBuf::from);
+    let cni = CniSettings::new(directories(&settings, "cni_plugin_dirs", default_dirs)?, network_dir);
 
     if selects_cni(version.0, &settings, &cni.network_dir)? {
         if version.0 < 5 || (version.0 == 5 && is_built_with_cni(program)?) {

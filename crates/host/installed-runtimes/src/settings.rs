@@ -8,20 +8,11 @@ use cni_protocol::Error;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
-/// The settings in one TOML table, merged from several files.
+/// The settings in one TOML table.
 #[derive(Default)]
 pub(super) struct Section(pub(super) Table);
 
 impl Section {
-    /// Reads the table at `path` from each of the `files` that exists. A later file overrides the earlier ones.
-    pub(super) fn read(files: &[PathBuf], path: &[&str]) -> Result<Self, Error> {
-        let mut section = Self::default();
-        for file in files {
-            section.0.extend(read_file(file)?.table(path).unwrap_or_default().0);
-        }
-        Ok(section)
-    }
-
     /// Parses a whole TOML document. `source` names it in an error.
     pub(super) fn parse(text: &str, source: impl Display) -> Result<Self, Error> {
         let table = toml::from_str(text);

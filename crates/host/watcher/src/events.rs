@@ -28,19 +28,12 @@ pub(super) enum Event {
     Firewall(FirewallChange),
     /// Firewall rules were deleted inside a sandbox.
     Sandbox(SandboxChange),
-    /// The kernel has dropped notifications about the sandboxes' firewall rules.
-    SandboxNotificationsLost,
-    /// The resolver or the DHCP daemon was killed or did not answer. The string describes this for the log.
-    Daemon(String),
+    /// Something has happened that may have broken any container. The string describes it for the log.
+    Unspecific(String),
     /// podman's network files have changed.
     PodmanNetworks,
     /// A runtime has saved or deleted the result of an ADD.
     SavedResults,
-    /// The settings for cnm's rules in other programs' firewalls have changed: either the file
-    /// `/etc/cni/cnm-firewall.json`, or the key `acceptPublishedPorts` in a network's configuration.
-    FirewallSettings,
-    /// One of the files with those settings was written, but has the same settings as before.
-    SettingsFiles,
 }
 
 /// Which containers a round checks.
@@ -85,8 +78,7 @@ impl EventSummary {
     /// Describes the recorded events for the log, like `after nft changed the firewall`. Returns `None` if no cause was
     /// recorded.
     pub(super) fn describe_causes(&self) -> Option<String> {
-        let causes: Vec<&str> = self.causes.iter().map(String::as_str).collect();
-        (!causes.is_empty()).then(|| format!("after {}", causes.join(" and ")))
+        (!self.causes.is_empty()).then(|| format!("after {}", itertools::join(&self.causes, " and ")))
     }
 
     /// Records what an event may have broken.
@@ -125,12 +117,7 @@ impl EventSummary {
             Event::Host(HostChange::ForwardingDisabled) => (CheckScope::Sample, "forwarding was switched off".into()),
             // `Unknown` means that the kernel has dropped notifications.
             Event::Host(HostChange::Unknown) => (CheckScope::All, "many links changed".into()),
-            Event::FirewallSettings => (CheckScope::All, "the firewall settings changed".into()),
-            Event::SettingsFiles => (CheckScope::All, "a configuration file was written".into()),
-            Event::Daemon(cause) => (CheckScope::All, cause),
-            Event::SandboxNotificationsLost => {
-                (CheckScope::All, "many firewall rules changed inside containers".into())
-            }
+            Event::Unspecific(cause) => (CheckScope::All, cause),
             Event::Sandbox(SandboxChange { netns_id, sender }) => {
                 if is_cnm_program(&sender) {
                     return None;
@@ -263,12 +250,8 @@ impl Monitors {
             events.extend(monitor.read()?.into_iter().map(Event::Firewall));
         }
         if let Some(monitor) = sandboxes {
-            events.extend(
-                monitor
-                    .read()?
-                    .into_iter()
-                    .map(|change| change.map_or(Event::SandboxNotificationsLost, Event::Sandbox)),
-            );
+            let lost = || Event::Unspecific("many firewall rules changed inside containers".into());
+            events.extend(monitor.read()?.into_iter().map(|change| change.map_or_else(lost, Event::Sandbox)));
         }
         Ok(events)
     }

@@ -136,5 +136,5 @@ impl Failures {
 
 /// Joins errors into a single log line.
 pub(super) fn one_line(errors: &[Error]) -> String {
-    Vec::from_iter(errors.iter().map(Error::to_string)).join("; ").replace(char::is_control, " ")
+    itertools::join(errors, "; ").replace(char::is_control, " ")
 }

@@ -23,6 +23,7 @@ mod sandbox_monitor;
 mod schedule;
 
 use std::fs::File;
+use std::io;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -58,26 +59,20 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<!, Error> {
         Error::internal(format!("cannot subscribe to netlink notifications of the host's links and routes: {error}"))
             .with_details("run `cnm repair --watch` as root on the host, and allow cnm to open netlink sockets")
     })?;
-    let polled_events = polled::start(runtime.clone()).map_err(|error| {
-        Error::internal(format!("cannot start the thread that watches cnm's files and daemons: {error}"))
-            .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
-    })?;
+    let polled_events =
+        polled::start(runtime.clone()).map_err(start_error("thread that watches cnm's files and daemons"))?;
     let (binary_sender, new_binaries) = mpsc::channel();
     watch_binary(move |binary| drop(binary_sender.send(binary)));
     lock::set_timeout(LOCK_TIMEOUT);
     process::end_on_signals_as_init();
 
-    if network.is_none() {
-        health::start(runtime).map_err(|error| {
-            Error::internal(format!("cannot start the threads that follow the health checks: {error}"))
-                .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
-        })?;
-    }
     // The watcher of a single network runs in cnm's pod, whose daemon has the fast path.
-    let _fast_path = network.is_none().then(|| FastPath::start(HostKind::Other)).transpose().map_err(|error| {
-        Error::internal(format!("cannot start the thread of the fast path: {error}"))
-            .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
-    })?;
+    let _fast_path = if network.is_none() {
+        health::start(runtime).map_err(start_error("threads that follow the health checks"))?;
+        Some(FastPath::start(HostKind::Other).map_err(start_error("thread of the fast path"))?)
+    } else {
+        None
+    };
 
     let mut watcher = Watcher::new(runtime, network);
     loop {
@@ -109,6 +104,13 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<!, Error> {
             watcher.run_round(now, &mut monitors);
         }
         watcher.log.write_due(&runtime.cache);
+    }
+}
+
+fn start_error(threads: &str) -> impl FnOnce(io::Error) -> Error {
+    move |error| {
+        Error::internal(format!("cannot start the {threads}: {error}"))
+            .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
     }
 }
 

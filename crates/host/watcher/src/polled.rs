@@ -8,8 +8,7 @@ use std::{fs, io, thread};
 
 use cni_protocol::json::Json;
 use cni_runtime::runtime::Runtime;
-use model::KernelError;
-use model::PENDING_LISTS_FILE;
+use model::{KernelError, PENDING_LISTS_FILE};
 use netfilter::settings::{FILE, FirewallSettings};
 use system::daemon::UPGRADE_INTERVAL;
 
@@ -31,6 +30,7 @@ pub(super) fn start(runtime: Runtime) -> io::Result<Receiver<Event>> {
 
 /// What the last poll has seen of the files.
 struct KnownFiles {
+    /// The host's settings for cnm's rules in other programs' firewalls, from `/etc/cni/cnm-firewall.json`.
     host_settings: Result<FirewallSettings, KernelError>,
     /// The versions of the files that the two kinds of settings are in.
     files: Vec<(SystemTime, u64)>,
@@ -75,11 +75,11 @@ fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
             have_settings_changed |= has_changed(&mut known.network_settings, read_network_settings(runtime));
         }
         if have_settings_changed {
-            events.push(Event::FirewallSettings);
+            events.push(Event::Unspecific("the firewall settings changed".into()));
         } else if have_files_changed {
             // A setting may have changed and changed back since the last poll. A repair reads the files itself, so the
             // firewall may have the value that no poll has seen.
-            events.push(Event::SettingsFiles);
+            events.push(Event::Unspecific("a configuration file was written".into()));
         }
 
         for (daemon, reported_socket_time) in &mut daemons {
@@ -91,7 +91,7 @@ fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
             };
             // A new process creates a new socket file, so the file's modification time identifies the process.
             if has_changed(reported_socket_time, socket_time) {
-                events.push(Event::Daemon(format!("{} {symptom}", daemon.name)));
+                events.push(Event::Unspecific(format!("{} {symptom}", daemon.name)));
             }
         }
         events.into_iter().for_each(|event| drop(sender.send(event)));

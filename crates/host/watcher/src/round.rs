@@ -259,12 +259,8 @@ impl Round<'_> {
         tracker: &Tracker,
     ) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
         let sandboxes: HashSet<&str> = saved_results.iter().map(|saved| without_var(&saved.netns)).collect();
-        let mut host_results = Vec::new();
-        for saved in tracker.saved_results().filter(|saved| sandboxes.contains(without_var(&saved.netns))) {
-            if !tracker.is_delegated(saved) {
-                host_results.push(saved.clone());
-            }
-        }
+        let in_sandboxes = tracker.saved_results().filter(|saved| sandboxes.contains(without_var(&saved.netns)));
+        let host_results = Vec::from_iter(in_sandboxes.filter(|saved| !tracker.is_delegated(saved)).cloned());
         let (outcomes, others) =
             repair_with_unsaved(&self.runtime, saved_results, &host_results, unsaved, RepairMode::HostOnly);
         if unsaved != Unsaved::Skip {

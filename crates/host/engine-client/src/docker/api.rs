@@ -3,7 +3,6 @@
 //! cnm's network driver needs the API because Docker's calls to a driver omit some details, such as the names of the
 //! network and the container.
 
-use std::collections::BTreeMap;
 use std::io::Read;
 use std::time::Duration;
 
@@ -14,11 +13,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use system::running::processes_named;
 
-use super::http;
+use super::http::{self, SOCKET};
 use crate::container::{ContainerInfo, health_of_status};
 use crate::network::NetworkInfo;
 
-pub(super) const SOCKET: &str = "/run/docker.sock";
 /// The API timeout while Docker or a user waits for cnm. Docker responds within milliseconds, except while it starts.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for API requests that cnm's driver makes in the background, after it has replied to Docker's `Join`.
@@ -73,14 +71,6 @@ impl DaemonInfo {
     }
 }
 
-/// A container's statistics, from `docker stats`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Statistics {
-    /// The counters of each interface, by its name.
-    networks: BTreeMap<String, Value>,
-}
-
 /// Inspects the network with this id. Returns `None` if Docker does not know the network.
 pub fn network(id: &str, timeout: Duration) -> Result<Option<NetworkInfo>, Error> {
     get(&format!("/networks/{id}"), timeout)
@@ -102,22 +92,13 @@ pub fn daemon() -> Result<DaemonInfo, Error> {
     Ok(get("/info", TIMEOUT)?.unwrap_or_default())
 }
 
-/// Returns the names of the interfaces that Docker knows in a container.
-pub fn interfaces(container: &str) -> Result<Vec<String>, Error> {
-    let statistics = get::<Statistics>(&format!("/containers/{container}/stats?stream=false&one-shot=true"), TIMEOUT)?;
-    Ok(statistics.unwrap_or_default().networks.into_keys().collect())
-}
-
 /// Inspects all of Docker's containers, running or not. Returns an empty list while dockerd is stopped.
 pub fn inspect_containers() -> Result<Vec<ContainerInfo>, Error> {
-    let mut containers = Vec::new();
     if !is_docker_running() {
-        return Ok(containers);
+        return Ok(Vec::new());
     }
-    for summary in get::<Vec<ContainerSummary>>("/containers/json?all=1", TIMEOUT)?.unwrap_or_default() {
-        containers.extend(container(&summary.id, TIMEOUT)?);
-    }
-    Ok(containers)
+    let summaries: Vec<ContainerSummary> = get("/containers/json?all=1", TIMEOUT)?.unwrap_or_default();
+    summaries.iter().filter_map(|summary| container(&summary.id, TIMEOUT).transpose()).collect()
 }
 
 /// Inspects all of Docker's networks. Returns an empty list while dockerd is stopped.
@@ -150,15 +131,14 @@ pub(super) fn encode_filters(filters: &Value) -> String {
 /// Whether `docker inspect` of a container responds within `timeout`. dockerd locks a container while connecting it to
 /// a network, and the inspection waits for that lock.
 pub fn is_unlocked(id: &str, timeout: Duration) -> bool {
-    http::send_once(SOCKET, &format!("/containers/{id}/json"), timeout)
+    http::send_once(&format!("/containers/{id}/json"), timeout)
         .and_then(|mut connection| connection.read_exact(&mut [0]))
         .is_ok()
 }
 
 /// Sends a GET request to Docker's API, and parses the JSON response. Returns `None` if the object does not exist.
 fn get<T: DeserializeOwned>(path: &str, timeout: Duration) -> Result<Option<T>, Error> {
-    let response =
-        http::send_once(SOCKET, path, timeout).and_then(|mut connection| http::read_response(&mut connection));
+    let response = http::send_once(path, timeout).and_then(|mut connection| http::read_response(&mut connection));
     let document = response.map_err(|error| {
         Error::new(Code::TryAgain, format!("Docker does not answer at {SOCKET}: {error}"))
             .with_details("check `systemctl status docker`, and try again when Docker has started")

@@ -9,25 +9,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{api, http};
-use crate::container::{ContainerInfo, parse_signal};
-
-/// What Docker reports.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DockerEvent {
-    /// The container with this id was started, paused, unpaused or renamed, or its health check has a new result.
-    Changed(String),
-    /// Docker has sent a container a signal.
-    Signalled {
-        /// The container's id.
-        id: String,
-        /// The signal's number.
-        signal: i32,
-        /// When Docker has sent the signal.
-        time: SystemTime,
-    },
-    /// dockerd has read its settings again.
-    Reloaded,
-}
+use crate::container::{ContainerInfo, Event, SentSignal, parse_signal};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -52,6 +34,8 @@ pub(super) struct Events {
     connection: http::Connection,
     /// The beginning of a line whose end has not arrived.
     line: Vec<u8>,
+    /// Whether dockerd has read its settings again. The reader of this field clears it.
+    pub(super) has_reloaded: bool,
 }
 
 impl Events {
@@ -61,18 +45,21 @@ impl Events {
         let filters = api::encode_filters(&json!({"type": ["container", "daemon"], "event": actions}));
         let connection = request(&format!("filters={filters}"), timeout)?;
         connection.get_ref().set_nonblocking(true)?;
-        Ok(Self { connection, line: Vec::new() })
+        Ok(Self { connection, line: Vec::new(), has_reloaded: false })
     }
 
     /// Appends the events that have arrived to `events`. Does not wait.
     ///
     /// # Errors
     /// If the stream has ended.
-    pub(super) fn read(&mut self, events: &mut Vec<DockerEvent>) -> io::Result<()> {
+    pub(super) fn read(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         loop {
             match self.connection.read_until(b'\n', &mut self.line) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-                Ok(_) => events.extend(parse_event(&std::mem::take(&mut self.line))),
+                Ok(_) => match serde_json::from_slice::<Message>(&std::mem::take(&mut self.line)) {
+                    Ok(message) if message.action == "reload" => self.has_reloaded = true,
+                    message => events.extend(message.ok().and_then(to_event)),
+                },
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -87,7 +74,7 @@ impl AsFd for Events {
 }
 
 fn request(query: &str, timeout: Duration) -> io::Result<http::Connection> {
-    let mut connection = http::send_once(api::SOCKET, &format!("/events?{query}"), timeout)?;
+    let mut connection = http::send_once(&format!("/events?{query}"), timeout)?;
     let head = http::read_head(&mut connection)?;
     if head.status() == Some("200") { Ok(connection) } else { Err(io::Error::other(head.start_line)) }
 }
@@ -111,21 +98,19 @@ fn list_recently_signalled() -> io::Result<BTreeMap<String, bool>> {
 
     let mut signalled = BTreeMap::new();
     for line in request(&query, api::TIMEOUT)?.lines() {
-        match parse_event(line?.as_bytes()) {
-            Some(DockerEvent::Changed(id)) => signalled.insert(id, false),
-            Some(DockerEvent::Signalled { id, .. }) => signalled.insert(id, true),
-            _ => None,
+        match serde_json::from_str(&line?).ok().and_then(to_event) {
+            Some(Event::Changed(id)) => signalled.insert(id, false),
+            Some(Event::Signalled(signal)) => signalled.insert(signal.container, true),
+            None => None,
         };
     }
     Ok(signalled)
 }
 
-fn parse_event(line: &[u8]) -> Option<DockerEvent> {
-    let Message { action, actor: Actor { id, attributes }, nanoseconds } = serde_json::from_slice(line).ok()?;
+fn to_event(Message { action, actor: Actor { id, attributes }, nanoseconds }: Message) -> Option<Event> {
+    if action != "kill" {
+        return Some(Event::Changed(id));
+    }
     let time = SystemTime::UNIX_EPOCH + Duration::from_nanos(nanoseconds);
-    Some(match action.as_str() {
-        "kill" => DockerEvent::Signalled { id, signal: parse_signal(attributes.get("signal")?)?, time },
-        "reload" => DockerEvent::Reloaded,
-        _ => DockerEvent::Changed(id),
-    })
+    Some(Event::Signalled(SentSignal { container: id, number: parse_signal(attributes.get("signal")?)?, time }))
 }

@@ -1,4 +1,4 @@
-//! A minimal HTTP client on Unix sockets.
+//! A minimal HTTP client for Docker's Unix socket.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+pub(super) const SOCKET: &str = "/run/docker.sock";
 /// The size limit for HTTP headers.
 const MAX_HEAD_BYTES: u64 = 1 << 20;
 
@@ -28,9 +29,9 @@ impl Head {
     }
 }
 
-/// Connects to a Unix socket. `timeout` limits each read.
-pub(super) fn connect(socket: &str, timeout: Duration) -> io::Result<Connection> {
-    let stream = UnixStream::connect(socket)?;
+/// Connects to Docker's socket. `timeout` limits each read.
+pub(super) fn connect(timeout: Duration) -> io::Result<Connection> {
+    let stream = UnixStream::connect(SOCKET)?;
     stream.set_read_timeout(Some(timeout))?;
     Ok(BufReader::new(stream))
 }
@@ -41,8 +42,8 @@ pub(super) fn send(connection: &mut Connection, method: &str, path: &str) -> io:
 }
 
 /// Sends a GET request on a connection of its own. Returns the connection from which the response can be read.
-pub(super) fn send_once(socket: &str, path: &str, timeout: Duration) -> io::Result<Connection> {
-    let mut connection = connect(socket, timeout)?;
+pub(super) fn send_once(path: &str, timeout: Duration) -> io::Result<Connection> {
+    let mut connection = connect(timeout)?;
     // Use HTTP 1.0, so that the body is not chunked and ends when the server closes the connection.
     connection.get_mut().write_all(format!("GET {path} HTTP/1.0\r\nHost: docker\r\n\r\n").as_bytes())?;
     Ok(connection)

@@ -8,5 +8,5 @@ mod events;
 pub mod http;
 mod session;
 
-pub use events::{DockerEvent, add_stop_reasons};
+pub use events::add_stop_reasons;
 pub use session::Session;

@@ -14,9 +14,9 @@ use serde::de::DeserializeOwned;
 use system::docker_start::may_activate_docker;
 
 use super::api::{self, ContainerSummary, DaemonInfo};
-use super::events::{DockerEvent, Events};
+use super::events::Events;
 use super::http::{self, Connection};
-use crate::container::ContainerInfo;
+use crate::container::{ContainerInfo, Event};
 
 /// How long dockerd may take to respond before it counts as hanging.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,7 +44,7 @@ impl Session {
     /// Connects to dockerd if it is running.
     pub fn open() -> Result<Self, Error> {
         require_running()?;
-        let pings = http::connect(api::SOCKET, RESPONSE_TIMEOUT).map_err(unanswered)?;
+        let pings = http::connect(RESPONSE_TIMEOUT).map_err(unanswered)?;
         Ok(Self {
             pings,
             is_ping_unanswered: false,
@@ -89,13 +89,14 @@ impl Session {
     }
 
     /// Waits until there are events, dockerd closes its API, or the timeout expires.
-    pub fn wait_for_events(&mut self, timeout: Duration) -> Vec<DockerEvent> {
+    pub fn wait_for_events(&mut self, timeout: Duration) -> Vec<Event> {
         if self.closed_at.is_none() && self.pinged_at.elapsed() > PING_INTERVAL {
             // Ignore the error: `poll` notices a closed connection.
             let _ = self.send_ping();
         }
         let mut events = self.read_events();
-        if self.poll(if events.is_empty() { timeout } else { Duration::ZERO }) {
+        let has_news = !events.is_empty() || self.events.as_ref().is_some_and(|stream| stream.has_reloaded);
+        if self.poll(if has_news { Duration::ZERO } else { timeout }) {
             // An idle connection becomes readable only when it is closed.
             if !self.is_ping_unanswered || self.ping().is_err() {
                 self.closed_at = Some(Instant::now());
@@ -103,7 +104,7 @@ impl Session {
         }
         events.extend(self.read_events());
 
-        if events.contains(&DockerEvent::Reloaded) {
+        if self.events.as_mut().is_some_and(|stream| std::mem::take(&mut stream.has_reloaded)) {
             self.read_settings();
         }
         events
@@ -122,7 +123,7 @@ impl Session {
         is_open && sockets.last().and_then(PollFd::any) == Some(true)
     }
 
-    fn read_events(&mut self) -> Vec<DockerEvent> {
+    fn read_events(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         if self.events.as_mut().is_some_and(|stream| stream.read(&mut events).is_err()) {
             self.events = None;
@@ -156,7 +157,7 @@ impl Session {
         if self.events.is_none() {
             self.events = Some(Events::open(RESPONSE_TIMEOUT).map_err(unanswered)?);
         }
-        http::connect(api::SOCKET, RESPONSE_TIMEOUT).map_err(unanswered)
+        http::connect(RESPONSE_TIMEOUT).map_err(unanswered)
     }
 
     fn send_ping(&mut self) -> io::Result<()> {

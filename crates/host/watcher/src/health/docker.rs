@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
-use engine_client::container::ContainerInfo;
-use engine_client::docker::{DockerEvent, Session};
+use engine_client::container::{ContainerInfo, Event};
+use engine_client::docker::Session;
 use engine_client::owner::docker_id;
 
-use super::engine::{Container, Containers, Engine, Event, Signal, Summary};
+use super::engine::{Container, Containers, Engine, Summary};
 
 /// The pause between two looks for a running dockerd.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,14 +67,7 @@ impl Engine for DockerEngine {
             return Vec::new();
         };
 
-        let convert = |event| match event {
-            DockerEvent::Changed(id) => Some(Event::Changed(id)),
-            DockerEvent::Signalled { id, signal, time } => {
-                Some(Event::Signalled(Signal { container: id, number: signal, time }))
-            }
-            DockerEvent::Reloaded => None,
-        };
-        session.wait_for_events(timeout).into_iter().filter_map(convert).collect()
+        session.wait_for_events(timeout)
     }
 
     fn poll(&mut self, _: &Containers) -> Result<BTreeMap<String, Summary>, Error> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
-use engine_client::container::ContainerInfo;
+use engine_client::container::{ContainerInfo, Event};
 use model::Readiness;
 
 /// A container engine.
@@ -30,22 +30,6 @@ pub(super) trait Engine {
 
     /// Inspects the containers with these `ids`. Leaves out a container if it is not known to be this engine's.
     fn inspect(&mut self, containers: &Containers, ids: &[&str]) -> Result<Vec<ContainerInfo>, Error>;
-}
-
-/// What an engine reports about the container with an id. Events come late, twice or never.
-#[derive(Debug, Clone)]
-pub(super) enum Event {
-    /// The container may have changed.
-    Changed(String),
-    /// The engine has sent a signal.
-    Signalled(Signal),
-}
-
-#[derive(Debug, Clone)]
-pub(super) struct Signal {
-    pub(super) container: String,
-    pub(super) number: i32,
-    pub(super) time: SystemTime,
 }
 
 /// What a poll shows of a container.

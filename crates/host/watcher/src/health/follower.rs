@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
 use cni_runtime::container::name;
-use engine_client::container::ContainerInfo;
+use engine_client::container::{ContainerInfo, Event, SentSignal};
 use engine_client::owner::docker_id;
 use model::Readiness;
 use nix::libc::SIGKILL;
 use system::log;
 
-use super::engine::{Attachment, Container, Containers, Engine, Event, Signal, Summary};
+use super::engine::{Attachment, Container, Containers, Engine, Summary};
 use super::host::Host;
 
 /// The longest wait for an event. No event reports a new saved result.
@@ -34,7 +34,7 @@ pub(super) struct Follower<E, H> {
     host: H,
     containers: Containers,
     /// The signals that wait for an inspection, each with the time of its arrival.
-    signals: Vec<(Signal, Instant)>,
+    signals: Vec<(SentSignal, Instant)>,
     /// When all containers are inspected next, if the engine can inspect several at once.
     inspect_all_at: Instant,
     poll_at: Instant,
@@ -133,10 +133,9 @@ impl<E: Engine, H: Host> Follower<E, H> {
         let now = self.host.now();
         let mut stopping = Vec::new();
         self.signals.retain(|(signal, arrived_at)| {
-            let Some(container) = self.containers.get_mut(&signal.container) else {
-                return now < *arrived_at + SIGNAL_LIFETIME;
-            };
-            let Some(run) = container.current_run() else { return now < *arrived_at + SIGNAL_LIFETIME };
+            let may_wait = now < *arrived_at + SIGNAL_LIFETIME;
+            let Some(container) = self.containers.get_mut(&signal.container) else { return may_wait };
+            let Some(run) = container.current_run() else { return may_wait };
             let time = Some(signal.time);
             // A repeated event must not undo `cnm drain --undo`.
             let is_new = time > container.stop_signal && container.is_in_run(time);

@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
-use engine_client::container::ContainerInfo;
+use engine_client::container::{ContainerInfo, Event};
 use engine_client::owner::{is_podmans, possible_podman_id};
-use engine_client::podman::internals::{Conmon, Conmons, last_health};
+use engine_client::podman::internals::{Conmon, Conmons};
 use engine_client::podman::{Podman, PodmanEvent, is_frozen};
 use model::Readiness;
 use system::coprocess::LineStream;
 
-use super::engine::{Container, Containers, Engine, Event, Summary};
+use super::engine::{Container, Containers, Engine, Summary};
 
 /// How long podman may take for an inspection before it counts as hanging.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -111,7 +111,7 @@ impl PodmanEngine {
         }
         // The log is podman's private file, so trust it only while `podman events` runs as a cross-check.
         let has_events = self.subscriptions.get(self.instances.get(&run.id)?)?.is_open();
-        if has_events { last_health(self.conmons.get(&run.id)?) } else { None }
+        if has_events { self.conmons.get(&run.id)?.last_health() } else { None }
     }
 
     /// Whether a container has a process. podman locks a container that it starts or cleans up, so an inspection of a

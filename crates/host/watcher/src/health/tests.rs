@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use cni_protocol::Error;
 use cni_runtime::cache::{Changes, SavedResult};
 use cni_runtime::container::{ENGINE_ID, POD_NAME, name};
-use engine_client::container::ContainerInfo;
+use engine_client::container::{ContainerInfo, Event, SentSignal};
 use engine_client::docker::api::parse;
 use engine_client::owner::{DOCKERS_PORTS, followed_id};
 use model::{AttachmentId, Readiness};
@@ -19,7 +19,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 use super::docker::DockerEngine;
-use super::engine::{Containers, Engine, Event, Signal, Summary};
+use super::engine::{Containers, Engine, Summary};
 use super::follower::Follower;
 use super::host::Host;
 use super::podman::PodmanEngine;
@@ -110,7 +110,7 @@ impl World {
 
     fn change(&mut self, id: &'static str) {
         let status = ["", "starting", "healthy", "unhealthy"][self.rng.random_range(..4_usize)];
-        let signal = Signal { container: id.to_owned(), number: SIGTERM, time: self.time() };
+        let signal = SentSignal { container: id.to_owned(), number: SIGTERM, time: self.time() };
         let kind = self.rng.random_range(0..10);
         let Some(run) = self.runs.get_mut(id) else { return self.start(id) };
         match kind {
@@ -123,7 +123,7 @@ impl World {
                 run.is_stopping = true;
                 self.send(&Event::Signalled(signal), 1);
             }
-            5 if self.is_docker => self.send(&Event::Signalled(Signal { number: SIGHUP, ..signal }), 0),
+            5 if self.is_docker => self.send(&Event::Signalled(SentSignal { number: SIGHUP, ..signal }), 0),
             // Another program changes the file.
             6 => {
                 let health = [Readiness::Ready, Readiness::Stopping][self.rng.random_range(..2_usize)];

@@ -6,9 +6,8 @@ use std::path::Path;
 
 use cni_protocol::Error;
 use serde::Deserialize;
-use system::file::is_failed_read;
 
-use crate::files::{list_json_files, read_error};
+use crate::files::{if_present, list_json_files, read_error};
 
 /// The domain in which aardvark-dns has the names of containers.
 pub const AARDVARK_DOMAIN: &str = "dns.podman";
@@ -45,11 +44,8 @@ impl DnsBridge {
     pub fn read_all(directory: &Path) -> Result<Vec<Self>, Error> {
         let mut bridges = Vec::new();
         for file in list_json_files(directory).map_err(|error| read_error(directory, &error))? {
-            match fs::read(&file) {
-                Ok(bytes) => bridges.extend(serde_json::from_slice::<Self>(&bytes).ok()),
-                Err(error) if is_failed_read(&error) => return Err(read_error(&file, &error)),
-                Err(_) => {}
-            }
+            let Some(bytes) = if_present(&file, fs::read(&file))? else { continue };
+            bridges.extend(serde_json::from_slice::<Self>(&bytes).ok());
         }
         bridges.retain(|network| network.driver == "bridge" && network.dns_enabled);
         Ok(bridges)

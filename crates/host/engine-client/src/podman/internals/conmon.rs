@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use model::Readiness;
 use model::errno::is_temporary;
 use serde_json::Value;
 use system::file::is_same_file;
@@ -16,6 +17,8 @@ use system::programs;
 use system::running::is_process_named;
 use system::user_namespace::is_in_user_namespace;
 
+use crate::container::{HealthCheck, health_of_status};
+use crate::files::read_json;
 use crate::podman::command::Podman;
 
 /// The options of podman that select where it stores its containers, networks and events, and in which format.
@@ -127,7 +130,7 @@ impl Conmon {
         self.values("-n").next()
     }
 
-    pub(super) fn pid_file(&self) -> Option<&String> {
+    fn pid_file(&self) -> Option<&String> {
         self.values("-p").next()
     }
 
@@ -147,10 +150,21 @@ impl Conmon {
     #[must_use]
     pub fn resolv_conf(&self) -> Option<PathBuf> {
         let bundle = Path::new(self.values("-b").next()?);
-        let configuration: Value = serde_json::from_slice(&fs::read(bundle.join("config.json")).ok()?).ok()?;
+        let configuration: Value = read_json(&bundle.join("config.json"))?;
         let mount =
             configuration["mounts"].as_array()?.iter().rfind(|mount| mount["destination"] == "/etc/resolv.conf")?;
         Some(mount["source"].as_str()?.into())
+    }
+
+    /// Returns the health in the log of the container's checks. `None` if the log is not at its usual place.
+    ///
+    /// Reading the log takes microseconds, whereas a run of podman takes a tenth of a second. But the log's format is
+    /// private, so it only decides when to ask podman.
+    #[must_use]
+    pub fn last_health(&self) -> Option<Readiness> {
+        // The PID file is `CONTAINER/userdata/pidfile`.
+        let log = Path::new(self.pid_file()?).parent()?.with_file_name("healthcheck.log");
+        Some(health_of_status(&read_json::<HealthCheck>(&log)?.status))
     }
 
     /// Returns how long ago the container's process was created. `None` if that is unknown.

@@ -10,7 +10,8 @@ use cni_protocol::Error;
 use toml::{Table, Value};
 
 use super::caller::Caller;
-use super::settings_files::{CONTAINERS_CONF, FileOrder, Files, STORAGE_CONF, read_if_present, rootless_user};
+use super::settings_files::{CONTAINERS_CONF, FileOrder, STORAGE_CONF, rootless_user};
+use crate::files::if_present;
 use crate::podman::command::Podman;
 
 /// The settings in `containers.conf` or `storage.conf`, with their drop-in files.
@@ -33,7 +34,7 @@ struct Assignment {
 impl Settings {
     /// Reads `containers.conf` as this version of podman does.
     pub fn of_version(version: (u32, u32)) -> Result<Self, Error> {
-        Self::read(&CONTAINERS_CONF, FileOrder::of_version(version), &[])
+        Self::parse(&CONTAINERS_CONF.list_present(FileOrder::of_version(version), &[])?)
     }
 
     /// Returns what `get` finds in `containers.conf`. In a driver, that includes the files of podman's `--module`.
@@ -55,14 +56,10 @@ impl Settings {
         Ok(value)
     }
 
-    fn read(files: &Files, order: FileOrder, modules: &[&str]) -> Result<Self, Error> {
-        Self::parse(&files.list_present(order, modules)?)
-    }
-
     fn parse(files: &[PathBuf]) -> Result<Self, Error> {
         let mut settings = Self::default();
         for file in files {
-            if let Some(text) = read_if_present(file)? {
+            if let Some(text) = if_present(file, system::text::read(file))? {
                 settings.add_file(file, &text);
             }
         }
@@ -156,7 +153,7 @@ impl Settings {
 pub(super) fn storage_paths(keys: &[&str]) -> Result<Vec<PathBuf>, Error> {
     let mut paths = Vec::new();
     for order in [FileOrder::Podman6, FileOrder::Podman5] {
-        let settings = Settings::read(&STORAGE_CONF, order, &[])?;
+        let settings = Settings::parse(&STORAGE_CONF.list_present(order, &[])?)?;
         for Assignment { table, key, value, .. } in settings.assignments.iter().rev() {
             if table.eq_ignore_ascii_case("storage") && keys.iter().any(|wanted| key.eq_ignore_ascii_case(wanted)) {
                 paths.extend(value.as_str().filter(|path| !path.is_empty()).map(expand_path));

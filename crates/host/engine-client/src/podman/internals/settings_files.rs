@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use cni_protocol::Error;
 use cni_runtime::runtime::is_rootless_podman;
 use nix::unistd::geteuid;
-use system::file::{file_names, is_failed_read};
+use system::file::file_names;
 use system::process::is_root;
 
-use crate::files::read_error;
+use crate::files::if_present;
 
 const VENDOR_DIRECTORY: &str = "/usr/share/containers";
 const SYSTEM_DIRECTORY: &str = "/etc/containers";
@@ -142,7 +142,8 @@ fn personal_directory(user: Option<&str>) -> Result<Option<PathBuf>, Error> {
 
 /// Reads `/etc/passwd` itself, because a static binary cannot load the modules of the name service.
 fn read_home_directory(user: &str) -> Result<Option<PathBuf>, Error> {
-    let users = read_if_present("/etc/passwd".as_ref())?.unwrap_or_default();
+    let file = Path::new("/etc/passwd");
+    let users = if_present(file, system::text::read(file))?.unwrap_or_default();
     Ok(users.lines().find_map(|line| match Vec::from_iter(line.split(':'))[..] {
         [_, _, id, _, _, home, _] if id == user => Some(home.into()),
         _ => None,
@@ -153,10 +154,8 @@ fn read_home_directory(user: &str) -> Result<Option<PathBuf>, Error> {
 fn find_first(personal: Option<&Path>, name: &Path) -> Result<Option<PathBuf>, Error> {
     for directory in personal.into_iter().chain([SYSTEM_DIRECTORY, VENDOR_DIRECTORY].map(Path::new)) {
         let file = directory.join(name);
-        match file.metadata() {
-            Ok(_) => return Ok(Some(file)),
-            Err(error) if is_failed_read(&error) => return Err(read_error(&file, &error)),
-            Err(_) => {}
+        if if_present(&file, file.metadata())?.is_some() {
+            return Ok(Some(file));
         }
     }
     Ok(None)
@@ -170,18 +169,7 @@ fn list_with_drop_ins(file: PathBuf) -> Result<Vec<PathBuf>, Error> {
 
 /// Returns the drop-in files of a directory by their names.
 fn list_drop_ins(directory: &Path) -> Result<BTreeMap<String, PathBuf>, Error> {
-    let names = match file_names(directory) {
-        Err(error) if is_failed_read(&error) => return Err(read_error(directory, &error)),
-        names => names.unwrap_or_default(),
-    };
+    let names = if_present(directory, file_names(directory))?.unwrap_or_default();
     let names = names.into_iter().filter(|name| name.ends_with(".conf"));
     Ok(names.map(|name| (name.clone(), directory.join(name))).collect())
-}
-
-/// Reads a file. `None` if it is missing, or is not meant for this user.
-pub(super) fn read_if_present(file: &Path) -> Result<Option<String>, Error> {
-    match system::text::read(file) {
-        Err(error) if is_failed_read(&error) => Err(read_error(file, &error)),
-        text => Ok(text.ok()),
-    }
 }
