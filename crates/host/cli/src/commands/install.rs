@@ -29,7 +29,7 @@ use crate::installation::binaries::Binaries;
 use crate::installation::hidden::{self, hiding_files, is_found_first};
 use crate::installation::next_steps::{Installed, RuntimeUse, describe_first_network};
 use crate::installation::units::{self, DEFAULT_UNITS, REPAIR_UNIT, systemctl};
-use crate::installation::{Installation, Item, previous, share_directory, warn};
+use crate::installation::{Content, Installation, Item, previous, share_directory, warn};
 use crate::output::Output;
 
 const BIN_DIR: &str = "/usr/local/bin";
@@ -109,9 +109,9 @@ struct Layout<'a> {
 }
 
 /// Returns the files in the order in which they are installed.
-fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result<Vec<Item<'a>>, Error> {
+fn list_files(installation: &Installation, layout: &Layout<'_>) -> Result<Vec<Item>, Error> {
     let Layout { binaries, plugin_names, driver_names, units, plugin_dir, bin_dir, driver_dir, unit_dir, .. } = layout;
-    let mut files = Vec::from(list_plugin_files(binaries, plugin_dir, plugin_names.clone()));
+    let mut files = list_plugin_files(binaries, plugin_dir, plugin_names);
     let mut dirs_in_use = vec![plugin_dir];
     for directory in &layout.other_plugin_dirs {
         let remaining = installation.remaining_plugins(directory)?;
@@ -125,19 +125,20 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
             dirs_in_use.push(directory);
         }
         if !names.is_empty() {
-            files.extend(list_plugin_files(binaries, directory, names));
+            files.extend(list_plugin_files(binaries, directory, &names));
         }
     }
 
-    let source = binaries.command.with_file_name("cnm");
-    files.push(Item::Drivers { source, directory: driver_dir.clone(), names: driver_names.clone() });
+    for name in driver_names {
+        files.push(Item::Plugin(driver_dir.join(name), Content::SharedBinary(binaries.command.with_file_name("cnm"))));
+    }
     for command in COMMANDS {
         let source = binaries.command.with_file_name(command);
         let path = bin_dir.join(command);
         // After `cargo install`, `overlay-agent` may be missing, and the `cnm` in `bin_dir` may belong to cargo.
         let belongs_to_cargo = is_same_file(&source, &path) && binaries.installation.is_none();
         if exists(&source)? && !belongs_to_cargo {
-            files.push(Item::Binary { source, path });
+            files.push(Item::Other(path, Content::SharedBinary(source)));
         }
     }
 
@@ -146,7 +147,7 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
     let final_plugin_dirs = Vec::from_iter(dirs_in_use.iter().map(|directory| installation.without_root(directory)));
     for (name, template) in *units {
         let text = units::with_directories(template, &final_bin_dir, &final_plugin_dirs)?;
-        files.push(Item::Text { path: unit_dir.join(name), text });
+        files.push(Item::Other(unit_dir.join(name), Content::Text(text)));
     }
 
     files.extend(documentation(&share_directory(bin_dir)));
@@ -155,12 +156,15 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
 
 /// Returns the files of a plugin directory. The plugin `dnsname` needs the `cnm-resolver` of its version beside it, so
 /// the resolver comes first.
-fn list_plugin_files<'a>(binaries: &Binaries, directory: &Path, names: Vec<&'a str>) -> [Item<'a>; 2] {
-    let resolver = resolver_client::PROGRAM;
-    [
-        Item::Binary { source: binaries.plugins.with_file_name(resolver), path: directory.join(resolver) },
-        Item::Plugins { source: binaries.plugins.clone(), directory: directory.to_owned(), names },
-    ]
+fn list_plugin_files(binaries: &Binaries, directory: &Path, names: &[&str]) -> Vec<Item> {
+    let resolver = Content::SharedBinary(binaries.plugins.with_file_name(resolver_client::PROGRAM));
+    let mut files = vec![Item::Other(directory.join(resolver_client::PROGRAM), resolver)];
+    // Install a separate copy of the binary for each plugin, not links to one file. A user may copy another project's
+    // `bridge` over cnm's `bridge` with `cp`. With links, that would overwrite all of cnm's plugins.
+    for name in names {
+        files.push(Item::Plugin(directory.join(name), Content::Binary(binaries.plugins.clone())));
+    }
+    files
 }
 
 fn exists(path: &Path) -> Result<bool, Error> {
@@ -172,7 +176,7 @@ fn install_and_activate(
     runtime: &Runtime,
     installation: &mut Installation,
     layout: &Layout<'_>,
-    files: &[Item<'_>],
+    files: &[Item],
 ) -> Result<Output, Error> {
     let versions = previous::read_versions(layout.other_plugin_dirs.iter().chain([&layout.plugin_dir]))?;
     previous::check_can_be_replaced(runtime, &versions)?;
@@ -269,11 +273,10 @@ fn warn_of_hiding_files(layout: &Layout<'_>) {
     files.extend(hiding_files(hidden::UNIT_PATH, &layout.unit_dir, &unit_names));
 
     if !files.is_empty() {
-        let files: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
         eprintln!(
             "warning: these files of another installation come earlier in the search path, and will be used instead \
              of the new ones: {}\n  remove the other installation, or install into its directories",
-            files.join(", ")
+            itertools::join(files.iter().map(|file| file.display()), ", ")
         );
     }
 }
@@ -290,10 +293,10 @@ fn warn_of_package_upgrades(backup_dirs: &BTreeSet<PathBuf>) {
     }
 }
 
-fn documentation<'a>(share: &Path) -> Vec<Item<'a>> {
+fn documentation(share: &Path) -> Vec<Item> {
     let mut files = COMPLETIONS.map(|(shell, path)| (share.join(path), completion(shell))).to_vec();
     files.extend(manual_pages().into_iter().map(|(name, roff)| (share.join("man/man1").join(name), roff)));
-    files.into_iter().map(|(path, text)| Item::Text { path, text }).collect()
+    files.into_iter().map(|(path, text)| Item::Other(path, Content::Text(text))).collect()
 }
 
 /// Enables the newly installed systemd units, and starts all enabled units. Returns one line of output for each unit

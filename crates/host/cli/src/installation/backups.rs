@@ -73,9 +73,9 @@ pub(super) fn stage_backup(transaction: &mut Transaction, plugin: &Path) -> Resu
         while find_metadata(&backup.with_extension(number.to_string()))?.is_some() {
             number += 1;
         }
-        transaction.stage(&backup.with_extension(number.to_string()), Content::Link(&backup))?;
+        transaction.stage(&backup.with_extension(number.to_string()), &Content::Link(backup.clone()))?;
     }
-    transaction.stage(&backup, Content::Link(plugin))
+    transaction.stage(&backup, &Content::Link(plugin.into()))
 }
 
 /// Moves the backups of `plugins` back, and returns the restored paths. Skips a plugin that another installer has

@@ -73,13 +73,6 @@ fn main_process_id(unit: &str) -> io::Result<String> {
     Ok(systemctl(&["show", "--property=MainPID", "--value", unit])?.trim().to_owned())
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum DaemonKind {
-    Resolver,
-    Dhcp,
-    Agent,
-}
-
 /// A daemon whose binary was replaced.
 struct OldDaemon {
     process: RunningProcess,
@@ -92,17 +85,16 @@ impl OldDaemon {
     /// outside of containers, or be a rootless user's `cnm-resolver`.
     fn of_process(process: RunningProcess) -> Option<Self> {
         let program = deleted_binary(&process)?;
-        let kind = match program.file_name()?.to_str()? {
-            resolver_client::PROGRAM => DaemonKind::Resolver,
-            "overlay-agent" => DaemonKind::Agent,
-            "dhcp" | "cnm-plugins" if process.arguments().first()? == "daemon" => DaemonKind::Dhcp,
-            _ => return None,
-        };
-        if kind == DaemonKind::Dhcp {
+        let is_daemon = match program.file_name()?.to_str()? {
+            resolver_client::PROGRAM | "overlay-agent" => true,
             // Leave the reference plugin's DHCP daemon alone: it does not switch.
-            if !is_own_binary(&process.path("exe")).ok()? {
-                return None;
+            "dhcp" | "cnm-plugins" => {
+                process.arguments().first()? == "daemon" && is_own_binary(&process.path("exe")).ok()?
             }
+            _ => false,
+        };
+        if !is_daemon {
+            return None;
         }
 
         // The process may run in a container that has its own cnm at the same path, and must then be left alone. So
@@ -114,10 +106,10 @@ impl OldDaemon {
             // its own mount namespace, because settings like `ProtectHome=` create one.
             process.shares_namespace("user")
                 && process.shares_namespace("net")
-                && (process.shares_namespace("mnt") || service_with_main_process(&process).is_some())
+                && (process.shares_namespace("mnt") || is_main_process_of_service(&process))
         } else {
             // Of other users' daemons, only the resolver counts, which rootless users run for their containers.
-            kind == DaemonKind::Resolver
+            program.ends_with(resolver_client::PROGRAM)
         };
         // Another project may have installed its own program at the same path.
         let is_own = has_same_binary
@@ -137,11 +129,8 @@ fn deleted_binary(process: &RunningProcess) -> Option<PathBuf> {
     Some(fs::read_link(process.path("exe")).ok()?.to_str()?.strip_suffix(DELETED)?.into())
 }
 
-/// Returns the name of the systemd service that has `process` as its main process.
-fn service_with_main_process(process: &RunningProcess) -> Option<String> {
-    let unit = process.service()?;
-    if !has_systemd() {
-        return None;
-    }
-    (main_process_id(&unit).ok()? == process.id().to_string()).then_some(unit)
+/// Whether `process` is the main process of a systemd service.
+fn is_main_process_of_service(process: &RunningProcess) -> bool {
+    let Some(unit) = process.service() else { return false };
+    has_systemd() && main_process_id(&unit).is_ok_and(|id| id == process.id().to_string())
 }

@@ -26,22 +26,18 @@ use serde::{Deserialize, Serialize};
 use system::file::{self, is_same_file};
 
 use backups::{backup_path, find_foreign_files};
-use transaction::{Content, Transaction, delete_staging, find_metadata, parent, remove_if_empty};
+pub(crate) use transaction::Content;
+use transaction::{Transaction, delete_staging, find_metadata, parent, remove_if_empty};
 
 /// The path of the [`Manifest`] relative to the `share` directory.
 const MANIFEST: &str = "cnm/installed.json";
 
-/// A file, or a group of files, to install.
-pub(crate) enum Item<'a> {
-    /// The CNI plugins: one copy of the binary `source` for each name.
-    Plugins { source: PathBuf, directory: PathBuf, names: Vec<&'a str> },
-    /// podman's drivers: one hard link for each name, all to one copy of the binary `source`. Other projects' drivers
-    /// are backed up like plugins.
-    Drivers { source: PathBuf, directory: PathBuf, names: Vec<&'a str> },
-    /// A binary such as `cnm`. No other project uses its name, so an existing file is replaced without a backup.
-    Binary { source: PathBuf, path: PathBuf },
-    /// A text file.
-    Text { path: PathBuf, text: String },
+/// A file to install, with its path.
+pub(crate) enum Item {
+    /// A CNI plugin, or a driver for podman. Another project's file at its path is backed up.
+    Plugin(PathBuf, Content),
+    /// A file such as the binary `cnm`. No other project uses its name, so an existing file is not backed up.
+    Other(PathBuf, Content),
 }
 
 /// The files and directories that `cnm install` has created since the last `cnm uninstall`. Paths omit the `--root`
@@ -146,7 +142,7 @@ impl Installation {
         self.manifest.links.extend(links.clone());
         Transaction::run(|transaction| {
             self.stage_manifest(transaction)?;
-            links.iter().try_for_each(|(path, target)| transaction.stage(path, Content::Symlink(target)))
+            links.iter().try_for_each(|(path, target)| transaction.stage(path, &Content::Symlink(target.clone())))
         })
     }
 
@@ -191,26 +187,23 @@ impl Installation {
     fn stage_manifest(&self, transaction: &mut Transaction) -> Result<(), Error> {
         let manifest =
             serde_json::to_string_pretty(&self.manifest).map_err(|error| Error::internal(error.to_string()))?;
-        transaction.stage(&self.manifest_file, Content::Text(&(manifest + "\n")))
+        transaction.stage(&self.manifest_file, &Content::Text(manifest + "\n"))
     }
 
     /// Installs the items in order. If one fails, the changes are rolled back. Returns the directories in which other
     /// projects' plugins were backed up.
-    pub(crate) fn install(&mut self, items: &[Item<'_>]) -> Result<BTreeSet<PathBuf>, Error> {
+    pub(crate) fn install(&mut self, items: &[Item]) -> Result<BTreeSet<PathBuf>, Error> {
         let mut plugins = Vec::new();
-        let mut files = vec![self.manifest_file.clone()];
-        for item in items {
-            match item {
-                Item::Plugins { directory, names, .. } | Item::Drivers { directory, names, .. } => {
-                    plugins.extend(names.iter().map(|name| directory.join(name)));
-                }
-                Item::Binary { path, .. } | Item::Text { path, .. } => files.push(path.clone()),
+        self.list_if_missing(parent(&self.manifest_file.clone()));
+        for item @ (Item::Plugin(path, _) | Item::Other(path, _)) in items {
+            self.list_if_missing(parent(path));
+            if let Item::Plugin(..) = item {
+                self.manifest.plugins.insert(self.without_root(path));
+                plugins.push(path.clone());
+            } else {
+                self.manifest.files.insert(self.without_root(path));
             }
         }
-        plugins.iter().chain(&files).for_each(|path| self.list_if_missing(parent(path)));
-        self.manifest.plugins.extend(plugins.iter().map(|path| self.without_root(path)).collect::<Vec<_>>());
-        // Skip the first file, `installed.json` itself.
-        self.manifest.files.extend(files[1..].iter().map(|path| self.without_root(path)).collect::<Vec<_>>());
 
         let foreign = self.find_foreign(&plugins)?;
         Transaction::run(|transaction| {
@@ -219,7 +212,9 @@ impl Installation {
             transaction.commit()?;
 
             foreign.iter().try_for_each(|path| backups::stage_backup(transaction, path))?;
-            items.iter().try_for_each(|item| item.stage(transaction))
+            items.iter().try_for_each(|(Item::Plugin(path, content) | Item::Other(path, content))| {
+                transaction.stage(path, content)
+            })
         })?;
 
         // A killed installation may have left temporary files in the backup directories.
@@ -300,23 +295,6 @@ impl Installation {
         // Iterate in reverse order, so that each directory is deleted before its parent.
         let directories = self.manifest.directories.iter().rev();
         directories.map(|path| self.locate(path)).try_for_each(|path| remove_if_empty(&path))
-    }
-}
-
-impl Item<'_> {
-    fn stage(&self, transaction: &mut Transaction) -> Result<(), Error> {
-        match self {
-            // Install a separate copy of the binary for each plugin, not links to one file. A user may copy another
-            // project's `bridge` over cnm's `bridge` with `cp`. With links, that would overwrite all of cnm's plugins.
-            Self::Plugins { source, directory, names } => {
-                names.iter().try_for_each(|name| transaction.stage(&directory.join(name), Content::Binary(source)))
-            }
-            Self::Drivers { source, directory, names } => names
-                .iter()
-                .try_for_each(|name| transaction.stage(&directory.join(name), Content::SharedBinary(source))),
-            Self::Binary { source, path } => transaction.stage(path, Content::SharedBinary(source)),
-            Self::Text { path, text } => transaction.stage(path, Content::Text(text)),
-        }
     }
 }
 

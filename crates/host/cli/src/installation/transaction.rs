@@ -20,19 +20,18 @@ const CANNOT_LINK: [ErrorKind; 4] =
     [ErrorKind::CrossesDevices, ErrorKind::PermissionDenied, ErrorKind::TooManyLinks, ErrorKind::Unsupported];
 
 /// The content of a file to install.
-#[derive(Clone, Copy)]
-pub(super) enum Content<'a> {
+pub(crate) enum Content {
     /// A copy of the binary at the given path.
-    Binary(&'a Path),
+    Binary(PathBuf),
     /// A copy of the binary at the given path. If the binary is installed under several names on one file system, the
     /// names are hard links to one copy.
-    SharedBinary(&'a Path),
+    SharedBinary(PathBuf),
     /// A text file with this content.
-    Text(&'a str),
+    Text(String),
     /// A hard link to the file at the given path, or else a copy.
-    Link(&'a Path),
+    Link(PathBuf),
     /// A symlink to the given path.
-    Symlink(&'a Path),
+    Symlink(PathBuf),
 }
 
 /// A file that was written to the temporary path `new`, and waits to be renamed to its destination `path`.
@@ -87,7 +86,7 @@ impl Transaction {
 
     /// Writes a file to the staging directory, and creates missing parent directories. `path` itself is not changed
     /// yet.
-    pub(super) fn stage(&mut self, path: &Path, content: Content<'_>) -> Result<(), Error> {
+    pub(super) fn stage(&mut self, path: &Path, content: &Content) -> Result<(), Error> {
         self.try_stage(path, content).map_err(|error| match content {
             Content::Binary(source) | Content::SharedBinary(source) if !source.exists() => {
                 Error::io("read", source, error)
@@ -98,7 +97,7 @@ impl Transaction {
 
     /// Writes the new file to `.cnm-install/new-NAME` in the directory of `path`. If `path` exists, keeps the old file
     /// as `.cnm-install/old-NAME`.
-    fn try_stage(&mut self, path: &Path, content: Content<'_>) -> io::Result<()> {
+    fn try_stage(&mut self, path: &Path, content: &Content) -> io::Result<()> {
         let directory = parent(path);
         if self.directories.insert(directory.to_owned()) {
             self.create_directory(directory)?;
