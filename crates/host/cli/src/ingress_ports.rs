@@ -2,28 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use agent_protocol::status::Status;
+use agent_protocol::status::{Network, Status};
 use agent_protocol::{EndpointDetails, IngressPort};
 use model::{Protocol, Readiness};
-
-/// An ingress port.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PublishedPort {
-    pub(crate) network: String,
-    /// The port and its protocol, like `8080/tcp`.
-    pub(crate) port: String,
-    /// The containers that serve the port, each with its host.
-    pub(crate) containers: Vec<String>,
-}
-
-/// Identifies an ingress port. Ports are listed in the order of these fields.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct PortKey<'a> {
-    network: &'a str,
-    port: u16,
-    /// The IP protocol number, like 6 for TCP.
-    protocol: u8,
-}
 
 /// An ingress port and its containers. The derived `Ord` compares the fields in this order, so that consecutive ports
 /// of one network and protocol sort next to each other.
@@ -33,6 +14,7 @@ struct PortEntry<'a> {
     /// The IP protocol number, like 6 for TCP.
     protocol: u8,
     port: u16,
+    /// The containers that serve the port, each with its host.
     containers: Vec<String>,
 }
 
@@ -49,14 +31,13 @@ impl PortEntry<'_> {
 /// The minimum number of consecutive ports that [`port_rows`] merges into one row, like `8000-8099/tcp`.
 const MIN_RANGE: usize = 17;
 
-/// Returns the ingress ports in the status of `overlay-agent`.
-pub(crate) fn list_ingress_ports(status: &Status) -> Vec<PublishedPort> {
-    let port = |(PortKey { network, port, protocol }, containers): (PortKey<'_>, Vec<String>)| PublishedPort {
-        network: network.to_owned(),
-        port: format!("{port}/{}", protocol_name(protocol)),
-        containers,
+/// Describes each ingress port of a network, like `8080/tcp of all hosts → web (host1)`.
+pub(crate) fn list_ingress_ports(status: &Status, network: &str) -> Vec<String> {
+    let describe = |PortEntry { protocol, port, containers, .. }| {
+        format!("{port}/{} of all hosts → {}", protocol_name(protocol), containers.join(", "))
     };
-    containers_by_port(status, |_, _| None).into_iter().map(port).collect()
+    let networks = status.networks.iter().filter(|other| other.definition.name == network);
+    list_entries(networks, |_, _| None).into_iter().map(describe).collect()
 }
 
 /// Returns a table row (network, port, containers) for each ingress port. At least [`MIN_RANGE`] consecutive ports
@@ -65,7 +46,7 @@ pub(crate) fn list_ingress_ports(status: &Status) -> Vec<PublishedPort> {
 /// A container is marked "not listening" if it refuses connections to the port, and with the cause, such as "drained",
 /// if it is not ready.
 pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
-    let ports = containers_by_port(status, |endpoint, port| {
+    let mut ports = list_entries(&status.networks, |endpoint, port| {
         // `endpoint.ports` has one entry for each address family of a port. The container counts as listening unless
         // all these entries are closed.
         let mut entries =
@@ -76,10 +57,6 @@ pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
             readiness => Some(readiness.name()),
         }
     });
-    let mut ports: Vec<PortEntry<'_>> = ports
-        .into_iter()
-        .map(|(PortKey { network, port, protocol }, containers)| PortEntry { network, protocol, port, containers })
-        .collect();
     ports.sort();
 
     // The map sorts the rows by network, first port and protocol.
@@ -102,18 +79,17 @@ fn lower_bound(port: &IngressPort) -> IngressPort {
     IngressPort { target: ([0; 4], 0).into(), closed: false, ..*port }
 }
 
-/// Lists the containers of each ingress port, as strings like `web (host1, drained)`. The parentheses hold the
-/// container's host, followed by the string that the function `remark` returns for the container and port.
-fn containers_by_port(
-    status: &Status,
+/// Lists the ingress ports, sorted by network, port and protocol. A container is a string like `web (host1, drained)`.
+/// The parentheses hold its host, followed by the string that the function `remark` returns for the container and port.
+fn list_entries<'a>(
+    networks: impl IntoIterator<Item = &'a Network>,
     remark: impl Fn(&EndpointDetails, &IngressPort) -> Option<&'static str>,
-) -> BTreeMap<PortKey<'_>, Vec<String>> {
-    let mut ports: BTreeMap<PortKey<'_>, Vec<String>> = BTreeMap::new();
-    for network in &status.networks {
+) -> Vec<PortEntry<'a>> {
+    let mut ports: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for network in networks {
         for located in &network.endpoints {
             for port in &located.endpoint.ports {
-                let key = PortKey { network: &network.definition.name, port: port.port, protocol: port.protocol };
-                let containers = ports.entry(key).or_default();
+                let containers = ports.entry((&network.definition.name, port.port, port.protocol)).or_default();
                 let name = located.endpoint.short_name();
                 let remark = remark(&located.endpoint, port).map(|remark| format!(", {remark}")).unwrap_or_default();
                 let text = format!("{name} ({}{remark})", located.host);
@@ -124,7 +100,8 @@ fn containers_by_port(
             }
         }
     }
-    ports
+    let entries = ports.into_iter();
+    entries.map(|((network, port, protocol), containers)| PortEntry { network, protocol, port, containers }).collect()
 }
 
 pub(crate) fn protocol_name(number: u8) -> String {
@@ -153,8 +130,7 @@ mod tests {
         let network =
             json!({"name": "shop", "vni": 94, "port": 4789, "mtu": 1450, "subnets": [], "endpoints": endpoints});
         let status = Status::deserialize(json!({"networks": [network]})).unwrap();
-        let containers = vec!["web1 (one)".into(), "web2 (two)".into()];
-        let expected = PublishedPort { network: "shop".into(), port: "8080/tcp".into(), containers };
-        assert_eq!(list_ingress_ports(&status), [expected]);
+        assert_eq!(list_ingress_ports(&status, "shop"), ["8080/tcp of all hosts → web1 (one), web2 (two)"]);
+        assert!(list_ingress_ports(&status, "other").is_empty());
     }
 }

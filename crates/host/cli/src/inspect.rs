@@ -10,6 +10,7 @@ use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::id::{hash, short_id};
 use cni_runtime::views::{AddressRange, StaticAddress};
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
+use itertools::Itertools;
 use model::interface::first_address;
 use model::{AttachmentId, Family};
 use networks::properties::{DEFAULT_IPAM, driver, has_family, ipam_driver, scope};
@@ -23,21 +24,24 @@ fn docker_scope(network: &NetworkConfig) -> &'static str {
     if scope(network) == "cluster" { "swarm" } else { "local" }
 }
 
+pub(crate) fn id(network: &NetworkConfig, length: Length) -> &str {
+    if length == Length::Short { short_id(&network.metadata.id) } else { &network.metadata.id }
+}
+
 /// Returns a network's fields for `cnm ls --format`: Docker's fields, plus `Subnets` and `Endpoints`.
 ///
 /// `endpoints` is `None` if the user is not root and cannot read them.
 pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length: Length) -> Value {
     let metadata = &network.metadata;
-    let labels: Vec<String> = metadata.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     json!({
-        "ID": if length == Length::Short { short_id(&metadata.id) } else { &metadata.id },
+        "ID": id(network, length),
         "Name": network.name,
         "Driver": driver(network),
         "Scope": docker_scope(network),
         "IPv4": has_family(network, Family::V4).to_string(),
         "IPv6": has_family(network, Family::V6).to_string(),
         "Internal": network.driver_conf().is_internal().to_string(),
-        "Labels": labels.join(","),
+        "Labels": metadata.labels.iter().map(|(key, value)| format!("{key}={value}")).join(","),
         // The labels again, as a map, in which a template's `{{.Label "KEY"}}` looks up a single label.
         LABEL: metadata.labels,
         "CreatedAt": go_time(&network.created()),
@@ -117,11 +121,9 @@ fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<Str
 fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
     let ranges = network.ranges();
     let mut configs = Vec::new();
-    for (index, range) in ranges.iter().enumerate() {
-        if !ranges[..index].iter().any(|earlier| earlier.subnet == range.subnet) {
-            let last = ranges.iter().rev().find(|other| other.subnet == range.subnet);
-            configs.push(ipam_config(network, range, last.unwrap_or(range)));
-        }
+    for range in ranges.iter().unique_by(|range| &range.subnet) {
+        let last = ranges.iter().rfind(|other| other.subnet == range.subnet);
+        configs.push(ipam_config(network, range, last.unwrap_or(range)));
     }
     // The IPAM plugin `static` has addresses instead of ranges. Show the subnet of each address.
     for StaticAddress { address, gateway } in network.static_addresses() {

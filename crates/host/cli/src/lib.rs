@@ -3,7 +3,6 @@
 mod arguments;
 mod commands;
 mod container_names;
-mod fast_path;
 mod filter;
 mod graph;
 mod hosts;
@@ -30,7 +29,6 @@ use networks::privileges::require_root;
 use networks::remove::IfInUse;
 use networks::remove::prune::wait_for_deleted_sandboxes;
 use output::{Detail, Output, OutputFormat, Style, escape_control_characters};
-use rootless::UseOfPodman;
 use serde_json::json;
 use system::process::is_root;
 
@@ -58,6 +56,7 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         .with_warning_handler(|warning| eprintln!("{}", escape_control_characters(warning)))
         .with_engine_networks(networks::store::read_engine_network);
     let style = Style::for_stream(&io::stdout());
+    rootless::enter_namespaces(&runtime, &command)?;
     match command {
         Command::Network(command) | Command::NetworkGroup(command) => run_network_command(&runtime, command, style),
         Command::Sandbox(SandboxCommand::Create { name }) => {
@@ -73,7 +72,6 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
             require_root().and_then(|()| overlay::overlay(&runtime, Detail::from_flag(verbose), style))
         }
         Command::Drain { container, undo } => {
-            rootless::enter_namespaces_for(&runtime, &[], UseOfPodman::CnmNetworks)?;
             require_root()?;
             docker_driver::catch_up(&runtime, Containers::New);
             let change = if undo { commands::drain::undo } else { commands::drain::drain };
@@ -105,7 +103,6 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
 }
 
 fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style) -> Result<Output, Error> {
-    rootless::enter_namespaces(runtime, &command)?;
     if let NetworkCommand::Repair(arguments @ RepairArguments { watch: true, .. }) = &command {
         // Return before `prepare_change` blocks signals: `cnm repair --watch` runs until a signal stops it. If the
         // signal interrupts a repair, the next start completes that repair.

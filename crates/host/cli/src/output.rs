@@ -1,8 +1,10 @@
 //! The output of `cnm`: text with colours and tables for people, JSON for programs.
 
 use std::io::{self, IsTerminal};
+use std::iter;
 
 use cni_protocol::{Code, Error};
+use itertools::Itertools;
 use serde_json::Value;
 
 const COLUMN_GAP: usize = 3;
@@ -142,10 +144,14 @@ impl Style {
         }
 
         let mut text = String::new();
-        let mut add_line = |cells: &[String], style_of: &dyn Fn(usize, &str) -> String| {
+        for (number, cells) in iter::once(headings).chain(rows.iter().map(Vec::as_slice)).enumerate() {
             for (column, cell) in cells.iter().enumerate() {
                 let cell = if cell.is_empty() { "-" } else { cell };
-                text.push_str(&style_of(column, cell));
+                text += &match cell {
+                    "-" if number > 0 => self.dim(cell),
+                    _ if number == 0 || column == 0 => self.bold(cell),
+                    _ => cell.to_owned(),
+                };
                 // Compute the padding from the plain `cell`. The styled text also contains ANSI colour codes, which
                 // take no room on the screen.
                 let is_last = column + 1 == cells.len();
@@ -154,15 +160,6 @@ impl Style {
                 text.push_str(&" ".repeat(padding));
             }
             text.push('\n');
-        };
-
-        add_line(headings, &|_, heading| self.bold(heading));
-        for row in rows {
-            add_line(&row, &|column, cell| match column {
-                _ if cell == "-" => self.dim(cell),
-                0 => self.bold(cell),
-                _ => cell.to_owned(),
-            });
         }
         text
     }
@@ -171,19 +168,10 @@ impl Style {
 /// Returns a key for natural sorting, as in Docker: `web2` comes before `web10`.
 pub(crate) fn sort_key(name: &str) -> String {
     let mut key = String::new();
-    let mut digits = String::new();
-    // Pad each number with zeros to 20 digits, so that comparing the keys as strings compares the numbers by value. A
-    // number is written to the key when a non-digit follows it, so append a NUL in case the name ends with a digit.
-    for character in name.chars().chain(['\0']) {
-        if character.is_ascii_digit() {
-            digits.push(character);
-        } else {
-            if !digits.is_empty() {
-                key.push_str(&format!("{digits:0>20}"));
-                digits.clear();
-            }
-            key.push(character);
-        }
+    // Pad each number with zeros to 20 digits, so that comparing the keys as strings compares the numbers by value.
+    for (is_number, characters) in &name.chars().chunk_by(char::is_ascii_digit) {
+        let part = String::from_iter(characters);
+        key += &if is_number { format!("{part:0>20}") } else { part };
     }
     key
 }

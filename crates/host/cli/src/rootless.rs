@@ -13,27 +13,19 @@ use engine_client::podman::internals::has_rootless_storage;
 use networks::store::{self, podman::is_rootless};
 use system::process::{is_root, replace_process};
 
-use crate::arguments::NetworkCommand;
+use crate::arguments::{Command, NetworkCommand};
 
 /// Re-executes `cnm` in rootless podman's namespaces if the command concerns the user's rootless networks. Otherwise
 /// does nothing.
-pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> Result<(), Error> {
-    let Some(names) = command.networks() else { return Ok(()) };
-    let is_trace = matches!(command, NetworkCommand::Trace(_));
-    enter_namespaces_for(runtime, names, if is_trace { UseOfPodman::AnyNetwork } else { UseOfPodman::CnmNetworks })
-}
-
-/// Which of rootless podman's containers a command serves.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UseOfPodman {
-    /// The containers in cnm's networks.
-    CnmNetworks,
-    /// The containers in cnm's networks and in podman's own networks.
-    AnyNetwork,
-}
-
-/// Like [`enter_namespaces`], for a command that concerns the networks `names`, or all networks if there are no names.
-pub(crate) fn enter_namespaces_for(runtime: &Runtime, names: &[String], served: UseOfPodman) -> Result<(), Error> {
+pub(crate) fn enter_namespaces(runtime: &Runtime, command: &Command) -> Result<(), Error> {
+    // Only `cnm trace` also serves the containers in podman's own networks.
+    let (names, is_trace) = match command {
+        Command::Network(command) | Command::NetworkGroup(command) if let Some(names) = command.networks() => {
+            (names, matches!(command, NetworkCommand::Trace(_)))
+        }
+        Command::Drain { .. } => ([].as_slice(), false),
+        _ => return Ok(()),
+    };
     if is_root() {
         return Ok(());
     }
@@ -41,7 +33,7 @@ pub(crate) fn enter_namespaces_for(runtime: &Runtime, names: &[String], served: 
     let mut networks = store::read_networks(runtime)?.networks;
     networks.retain(is_rootless);
     let concerns_rootless = names.is_empty() || names.iter().any(|name| find_network(&networks, name).is_some());
-    let has_other_containers = served == UseOfPodman::AnyNetwork && has_rootless_storage();
+    let has_other_containers = is_trace && has_rootless_storage();
     if (networks.is_empty() || !concerns_rootless) && !has_other_containers {
         return Ok(());
     }

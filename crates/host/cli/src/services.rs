@@ -1,9 +1,8 @@
 //! Formats services and their replicas for `cnm overlay` and `cnm graph`.
 
-use std::collections::BTreeMap;
-
 use cni_runtime::runtime::Runtime;
 use diagnosis::services::{self, Service};
+use itertools::Itertools;
 use model::Readiness;
 
 use crate::output::{Length, sort_key};
@@ -19,10 +18,6 @@ pub(crate) fn read_or_warn(runtime: &Runtime, network: &str) -> Vec<Service> {
     })
 }
 
-pub(crate) fn list_virtual_addresses(service: &Service) -> String {
-    Vec::from_iter(service.virtual_addresses.iter().map(ToString::to_string)).join(", ")
-}
-
 /// Lists the replicas, like `web-2 (host2, starting), web-1 (host1)`. Those that are not ready come first. A short list
 /// counts the omitted replicas by their readiness.
 pub(crate) fn list_replicas(service: &Service, length: Length) -> String {
@@ -30,17 +25,14 @@ pub(crate) fn list_replicas(service: &Service, length: Length) -> String {
     replicas.sort_by_cached_key(|replica| (replica.readiness == Readiness::Ready, sort_key(&replica.name)));
     let limit = if length == Length::Short { MAX_REPLICAS.min(replicas.len()) } else { replicas.len() };
     let (named, omitted) = replicas.split_at(limit);
-    let list = Vec::from_iter(named.iter().map(ToString::to_string)).join(", ");
+    let list = named.iter().join(", ");
     if omitted.is_empty() {
         return list;
     }
 
-    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for replica in omitted {
-        *counts.entry(replica.describe_unreadiness().unwrap_or(Readiness::Ready.to_string())).or_default() += 1;
-    }
-    let counts = Vec::from_iter(counts.iter().map(|(readiness, count)| format!("{count} {readiness}")));
-    format!("{list} and {} more ({})", omitted.len(), counts.join(", "))
+    let states = omitted.iter().map(|replica| replica.describe_unreadiness().unwrap_or(Readiness::Ready.to_string()));
+    let counts = states.sorted().dedup_with_count().map(|(count, state)| format!("{count} {state}")).join(", ");
+    format!("{list} and {} more ({counts})", omitted.len())
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! `cnm cluster`: creates, joins, lists and leaves a cluster.
 
-use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Read};
 use std::net::IpAddr;
 use std::path::Path;
@@ -11,7 +10,7 @@ use agent_protocol::{CONFIG_FILE, ProblemJson, VXLAN_PORT};
 use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
 use diagnosis::cluster::{self, ClusterFindings};
-use ipnet::IpNet;
+use itertools::Itertools;
 use model::{Problem, Severity};
 use networks::cluster::agent;
 use networks::cluster::membership::{self, Removed, Started};
@@ -20,7 +19,7 @@ use serde_json::json;
 
 use crate::arguments::ClusterCommand;
 use crate::hosts::{agent_state, last_contact, port_test_table};
-use crate::output::{Output, Style, cell, fit, sort_key};
+use crate::output::{Output, Style, cell, sort_key};
 
 const MAX_TOKEN_BYTES: u64 = 64 * 1024;
 
@@ -171,12 +170,11 @@ fn list(style: Style) -> Result<Output, Error> {
         status.address.map(|address| address.ip().to_string()).unwrap_or_default(),
         if status.is_removed { "removed" } else { "running" }.to_owned(),
         String::new(),
-        list_subnets(&status.subnets),
+        status.subnets.iter().join(", "),
         status.version.clone().unwrap_or_default(),
     ];
     let rows = [this_host].into_iter().chain(status.hosts.iter().map(host_row));
-    // With an unlimited width, `fit` only makes each cell one line without control characters.
-    let rows: Vec<_> = rows.map(|row| row.map(|text| fit(text.trim(), usize::MAX))).collect();
+    let rows: Vec<_> = rows.map(|row| row.map(|text| text.trim().to_owned())).collect();
     let text = style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "HOST SUBNETS", "VERSION"], &rows);
 
     let this_host = json!({"name": status.name, "address": status.address, "alive": true, "down": false, "self": true,
@@ -190,13 +188,9 @@ fn host_row(host: &Host) -> [String; 6] {
         host.address.ip().to_string(),
         agent_state(host).to_owned(),
         last_contact(host.silence_seconds),
-        list_subnets(&host.subnets),
+        host.subnets.iter().join(", "),
         host.version.clone().unwrap_or_default(),
     ]
-}
-
-fn list_subnets(subnets: &BTreeSet<IpNet>) -> String {
-    subnets.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn leave(runtime: &Runtime) -> Result<Output, Error> {
@@ -213,29 +207,19 @@ fn leave(runtime: &Runtime) -> Result<Output, Error> {
 
 /// Removes hosts from the cluster. If one host cannot be removed, continues with the next host.
 fn remove(runtime: &Runtime, hosts: &[String]) -> Output {
-    let mut removed = Vec::new();
-    let mut errors = Vec::new();
-    for host in hosts {
-        match membership::remove(runtime, host) {
-            Ok(host) => removed.push(host),
-            Err(error) => errors.push(error),
-        }
-    }
+    let (removed, errors): (Vec<_>, _) = hosts.iter().map(|host| membership::remove(runtime, host)).partition_result();
     if !removed.is_empty() {
         runtime.note(
             "a removed host stays out until it runs `cnm cluster join`, but it still has the cluster's key. Rotate the key \
              if that machine, its disk or a backup of it leaves your control",
         );
     }
-    Output {
-        text: removed.iter().map(|host| describe_removed_host(host, "is removed")).collect(),
-        json: json!(removed),
-        errors,
-    }
+    let text = removed.iter().map(|host| describe_removed_host(host, "is removed")).collect();
+    Output { text, json: json!(removed), errors }
 }
 
 /// Returns the output line for a host that has left the cluster or was removed from it.
 fn describe_removed_host(Removed { host, subnets }: &Removed, verb_phrase: &str) -> String {
-    let free = if subnets.is_empty() { String::new() } else { format!("; free again: {}", list_subnets(subnets)) };
+    let free = if subnets.is_empty() { String::new() } else { format!("; free again: {}", subnets.iter().join(", ")) };
     format!("{} {verb_phrase}{free}\n", cell(host))
 }

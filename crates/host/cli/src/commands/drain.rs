@@ -61,7 +61,7 @@ pub(crate) fn undo(runtime: &Runtime, argument: &str, style: Style) -> Result<Ou
 
 fn report(container: &str, attachments: &[&SavedResult], state: &str, effect: &str, style: Style) -> Output {
     let networks = BTreeSet::from_iter(attachments.iter().map(|saved| saved.id.network.as_str()));
-    let text = format!("{container} {state} in {}{effect}", Vec::from_iter(networks.iter().copied()).join(", "));
+    let text = format!("{container} {state} in {}{effect}", itertools::join(&networks, ", "));
     let text = style.green(&escape_control_characters(&text));
     Output::new(format!("{text}\n"), json!({"container": container, "networks": networks}))
 }

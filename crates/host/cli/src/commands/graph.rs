@@ -29,7 +29,7 @@ use system::progress;
 
 use crate::arguments::GraphArguments;
 use crate::graph::{Container, GraphNetwork, cluster, svg, text};
-use crate::ingress_ports::{PublishedPort, list_ingress_ports};
+use crate::ingress_ports::list_ingress_ports;
 use crate::output::{Length, Output, Style};
 use crate::services;
 
@@ -45,25 +45,23 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     let configurations = snapshot.networks()?;
     let no_attachments = Attachments::new(Vec::new());
     let attachments = snapshot.readable_attachments()?.unwrap_or(&no_attachments);
-    let mut kernel = if is_root() { Some(Linux::open(None)?) } else { None };
+    let kernel = if is_root() { Some(Linux::open(None)?) } else { None };
+    let mut host = Host { runtime, configurations, attachments, kernel };
 
-    let names = select_networks(runtime, arguments, configurations, attachments.all(), kernel.as_mut())?;
-    let mut services = read_services(runtime, &names, configurations);
-    let status = query_agent(runtime, arguments, configurations, &services);
-    let ports = list_ingress_ports(&status);
-    let differences = if is_root() { find_differences(runtime, attachments, &names) } else { HashMap::new() };
+    let names = host.select_networks(&arguments.networks)?;
+    let mut services = if is_root() { host.read_services(&names) } else { BTreeMap::new() };
+    let status = if is_root() { host.query_agent(arguments, &services) } else { Status::default() };
+    let differences = if is_root() { host.find_differences(&names) } else { HashMap::new() };
 
+    let length = if arguments.no_trunc { Length::Full } else { Length::Short };
     let mut networks = Vec::new();
     for name in progress::count("network", names) {
-        let mut network = describe_network(runtime, &name, configurations, kernel.as_mut())?;
-        network.ports = ports.iter().filter(|port| port.network == name).map(describe_port).collect();
+        let mut network = host.describe_network(&name)?;
+        network.ports = list_ingress_ports(&status, &name);
         network.services = services.remove(&name).unwrap_or_default();
         set_hosts(&mut network.services, &name, &status);
-        add_containers(runtime, &mut network, attachments, &differences);
-        network.sort();
-        if !arguments.no_trunc {
-            network.shorten();
-        }
+        host.add_containers(&mut network, &differences);
+        network.arrange(length);
         networks.push(network);
     }
 
@@ -73,7 +71,6 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
 
     let json = json!(networks);
     networks.iter_mut().for_each(GraphNetwork::use_display_names);
-    let length = if arguments.no_trunc { Length::Full } else { Length::Short };
     let text = if arguments.svg {
         svg::draw(&cluster::hosts(&networks, &status, length), &networks, length)
     } else {
@@ -82,155 +79,126 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     Ok(Output::new(text, json))
 }
 
-/// Returns the names of the networks to draw. If the command line names none, these are the user-defined networks, and
-/// all networks that have containers or host links.
-fn select_networks(
-    runtime: &Runtime,
-    arguments: &GraphArguments,
-    configurations: &[NetworkConfig],
-    saved_results: &[SavedResult],
-    kernel: Option<&mut Linux>,
-) -> Result<BTreeSet<String>, Error> {
-    if !arguments.networks.is_empty() {
-        return arguments.networks.iter().map(|name| store::used_network_name(runtime, name, saved_results)).collect();
-    }
-
-    let user_defined = configurations.iter().filter(|network| !network.is_built_in());
-    let mut names: BTreeSet<String> = user_defined.map(|network| network.name.clone()).collect();
-    let visible_results = saved_results.iter().filter(|saved| !saved.is_loopback());
-    names.extend(visible_results.map(|saved| saved.id.network.clone()));
-    if let Some(kernel) = kernel {
-        names.extend(lifecycle::networks_with_links(kernel)?);
-    }
-    Ok(names)
+/// What the graph is read from.
+struct Host<'a> {
+    runtime: &'a Runtime,
+    configurations: &'a [NetworkConfig],
+    attachments: &'a Attachments,
+    /// Finding links requires root, so this is `None` for other users.
+    kernel: Option<Linux>,
 }
 
-/// Returns the services of the named networks, by network. Only root can read them.
-fn read_services(
-    runtime: &Runtime,
-    names: &BTreeSet<String>,
-    configurations: &[NetworkConfig],
-) -> BTreeMap<String, Vec<Service>> {
-    if !is_root() {
-        return BTreeMap::new();
-    }
-    let with_dns = configurations
-        .iter()
-        .filter(|network| names.contains(&network.name) && network.has_plugin(PluginKind::Dnsname));
-    with_dns.map(|network| (network.name.clone(), services::read_or_warn(runtime, &network.name))).collect()
-}
-
-/// Asks `overlay-agent` for the ingress ports, the hosts of replicas and, for an SVG image, whether the other hosts are
-/// reachable. Returns an empty status if the graph needs none of these, or if the agent cannot be asked.
-fn query_agent(
-    runtime: &Runtime,
-    arguments: &GraphArguments,
-    configurations: &[NetworkConfig],
-    services: &BTreeMap<String, Vec<Service>>,
-) -> Status {
-    if !is_root() {
-        return Status::default();
-    }
-    let status = if arguments.svg {
-        agent::examine_hosts()
-    } else if configurations.iter().any(has_ingress) || services.values().flatten().any(Service::has_remote_replica) {
-        agent::status()
-    } else {
-        return Status::default();
-    };
-
-    let needs_agent =
-        configurations.iter().any(|network| network.overlay().is_some_and(|overlay| overlay.uses_agent()));
-    status.unwrap_or_else(|error| {
-        if needs_agent {
-            runtime.warn(format!("other hosts and ingress ports are not shown: {error}"));
+impl Host<'_> {
+    /// Returns the names of the networks to draw. If the command line has no `arguments`, these are the user-defined
+    /// networks, and all networks that have containers or host links.
+    fn select_networks(&mut self, arguments: &[String]) -> Result<BTreeSet<String>, Error> {
+        let saved_results = self.attachments.all();
+        if !arguments.is_empty() {
+            return arguments.iter().map(|name| store::used_network_name(self.runtime, name, saved_results)).collect();
         }
-        Status::default()
-    })
-}
 
-/// Checks the containers of the named networks in one dry run, and returns the problems of each damaged container.
-fn find_differences(
-    runtime: &Runtime,
-    attachments: &Attachments,
-    names: &BTreeSet<String>,
-) -> HashMap<AttachmentId, Vec<Error>> {
-    let selected = Vec::from_iter(names.iter().flat_map(|name| attachments.of(name)).cloned());
-    let outcomes = repair_attachments(runtime, &selected, attachments.all(), RepairMode::DryRun);
-
-    let mut differences = HashMap::new();
-    for (saved, outcome) in selected.into_iter().zip(outcomes) {
-        if let Outcome::Repaired(errors) | Outcome::ForeignDifferences(errors) | Outcome::Failed(errors) = outcome {
-            differences.insert(saved.id, errors);
+        let user_defined = self.configurations.iter().filter(|network| !network.is_built_in());
+        let mut names: BTreeSet<String> = user_defined.map(|network| network.name.clone()).collect();
+        let visible_results = saved_results.iter().filter(|saved| !saved.is_loopback());
+        names.extend(visible_results.map(|saved| saved.id.network.clone()));
+        if let Some(kernel) = &mut self.kernel {
+            names.extend(lifecycle::networks_with_links(kernel)?);
         }
+        Ok(names)
     }
-    differences
-}
 
-/// Describes a network's driver and subnets, and reports a deleted configuration file as a problem.
-fn describe_network(
-    runtime: &Runtime,
-    name: &str,
-    configurations: &[NetworkConfig],
-    kernel: Option<&mut Linux>,
-) -> Result<GraphNetwork, Error> {
-    let mut network = GraphNetwork { name: name.to_owned(), ..GraphNetwork::default() };
-    let Some(configuration) = configurations.iter().find(|configuration| configuration.name == name) else {
-        network.problems = problems_without_file(runtime, kernel, name)?;
-        return Ok(network);
-    };
-
-    network.driver = driver(configuration).to_owned();
-    network.subnets = configuration.subnets();
-    // If `cnm`, podman or Docker has created a network that is known only from saved results, its file was deleted. Any
-    // other program (`Origin::Other`) may just keep its file in a directory that cnm does not read.
-    if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
-        network.problems = problems_without_file(runtime, kernel, name)?;
+    /// Returns the services of the named networks, by network. Only root can read them.
+    fn read_services(&self, names: &BTreeSet<String>) -> BTreeMap<String, Vec<Service>> {
+        let selected = self.configurations.iter().filter(|network| names.contains(&network.name));
+        let with_dns = selected.filter(|network| network.has_plugin(PluginKind::Dnsname));
+        with_dns.map(|network| (network.name.clone(), services::read_or_warn(self.runtime, &network.name))).collect()
     }
-    Ok(network)
-}
 
-fn add_containers(
-    runtime: &Runtime,
-    network: &mut GraphNetwork,
-    attachments: &Attachments,
-    differences: &HashMap<AttachmentId, Vec<Error>>,
-) {
-    let mut needs_repair = false;
-    for saved in attachments.of(&network.name) {
-        let mut problems = Vec::from_iter(differences.get(&saved.id).into_iter().flatten().map(ToString::to_string));
-        if attachments.is_deleted(saved) {
-            let command = format!("cnm prune {}", network.name);
-            problems = vec![format!("its network namespace was deleted: remove what is left with `{command}`")];
+    /// Asks `overlay-agent` for the ingress ports, the hosts of replicas and, for an SVG image, whether the other hosts
+    /// are reachable. Returns an empty status if the graph needs none of these, or if the agent cannot be asked.
+    fn query_agent(&self, arguments: &GraphArguments, services: &BTreeMap<String, Vec<Service>>) -> Status {
+        let has_remote_replica = services.values().flatten().any(Service::has_remote_replica);
+        let status = if arguments.svg {
+            agent::examine_hosts()
+        } else if self.configurations.iter().any(has_ingress) || has_remote_replica {
+            agent::status()
         } else {
-            needs_repair |= !problems.is_empty();
+            return Status::default();
+        };
+
+        let needs_agent =
+            self.configurations.iter().filter_map(NetworkConfig::overlay).any(|overlay| overlay.uses_agent());
+        status.unwrap_or_else(|error| {
+            if needs_agent {
+                self.runtime.warn(format!("other hosts and ingress ports are not shown: {error}"));
+            }
+            Status::default()
+        })
+    }
+
+    /// Checks the containers of the named networks in one dry run, and returns the problems of each damaged container.
+    fn find_differences(&self, names: &BTreeSet<String>) -> HashMap<AttachmentId, Vec<Error>> {
+        let selected = Vec::from_iter(names.iter().flat_map(|name| self.attachments.of(name)).cloned());
+        let outcomes = repair_attachments(self.runtime, &selected, self.attachments.all(), RepairMode::DryRun);
+
+        let mut differences = HashMap::new();
+        for (saved, outcome) in selected.into_iter().zip(outcomes) {
+            if let Outcome::Repaired(errors) | Outcome::ForeignDifferences(errors) | Outcome::Failed(errors) = outcome {
+                differences.insert(saved.id, errors);
+            }
         }
-        network.containers.push(describe_container(runtime, saved, problems));
+        differences
     }
-    if needs_repair {
-        network.problems.push(format!("restore what is missing or different with `cnm repair {}`", network.name));
-    }
-}
 
-/// Formats an ingress port with the containers that serve it.
-fn describe_port(port: &PublishedPort) -> String {
-    format!("{} of all hosts → {}", port.port, port.containers.join(", "))
-}
+    /// Describes a network's driver and subnets, and reports a deleted configuration file as a problem.
+    fn describe_network(&mut self, name: &str) -> Result<GraphNetwork, Error> {
+        let mut network = GraphNetwork { name: name.to_owned(), ..GraphNetwork::default() };
+        let Some(configuration) = self.configurations.iter().find(|configuration| configuration.name == name) else {
+            network.problems = self.problems_without_file(name)?;
+            return Ok(network);
+        };
 
-/// Returns the problems to show for a network without a usable configuration file: the file's error, or else its
-/// deletion and any host links that are left unused. Finding the links requires root; for other users, `kernel` is
-/// `None`.
-fn problems_without_file(runtime: &Runtime, kernel: Option<&mut Linux>, name: &str) -> Result<Vec<String>, Error> {
-    if let Some(advice) = store::invalid_file_advice(runtime, name) {
-        return Ok(vec![advice]);
+        network.driver = driver(configuration).to_owned();
+        network.subnets = configuration.subnets();
+        // If `cnm`, podman or Docker has created a network that is known only from saved results, its file was deleted.
+        // Any other program (`Origin::Other`) may just keep its file in a directory that cnm does not read.
+        if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
+            network.problems = self.problems_without_file(name)?;
+        }
+        Ok(network)
     }
-    let mut problems = vec!["its configuration file was deleted".to_owned()];
-    let links = kernel.map_or(Ok(Vec::new()), |kernel| lifecycle::unused_links(kernel, name))?;
-    if !links.is_empty() {
-        let links: Vec<String> = links.into_iter().map(|link| link.name).collect();
-        problems.push(format!("its interfaces {} are unused: remove them with `cnm prune`", links.join(", ")));
+
+    fn add_containers(&self, network: &mut GraphNetwork, differences: &HashMap<AttachmentId, Vec<Error>>) {
+        let mut needs_repair = false;
+        for saved in self.attachments.of(&network.name) {
+            let mut problems = Vec::from_iter(differences.get(&saved.id).into_iter().flatten().map(Error::to_string));
+            if self.attachments.is_deleted(saved) {
+                let command = format!("cnm prune {}", network.name);
+                problems = vec![format!("its network namespace was deleted: remove what is left with `{command}`")];
+            } else {
+                needs_repair |= !problems.is_empty();
+            }
+            network.containers.push(describe_container(self.runtime, saved, problems));
+        }
+        if needs_repair {
+            network.problems.push(format!("restore what is missing or different with `cnm repair {}`", network.name));
+        }
     }
-    Ok(problems)
+
+    /// Returns the problems to show for a network without a usable configuration file: the file's error, or else its
+    /// deletion and any host links that are left unused.
+    fn problems_without_file(&mut self, name: &str) -> Result<Vec<String>, Error> {
+        if let Some(advice) = store::invalid_file_advice(self.runtime, name) {
+            return Ok(vec![advice]);
+        }
+        let mut problems = vec!["its configuration file was deleted".to_owned()];
+        let links = self.kernel.as_mut().map_or(Ok(Vec::new()), |kernel| lifecycle::unused_links(kernel, name))?;
+        if !links.is_empty() {
+            let names = itertools::join(links.iter().map(|link| &link.name), ", ");
+            problems.push(format!("its interfaces {names} are unused: remove them with `cnm prune`"));
+        }
+        Ok(problems)
+    }
 }
 
 fn describe_container(runtime: &Runtime, saved: &SavedResult, problems: Vec<String>) -> Container {

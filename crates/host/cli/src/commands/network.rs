@@ -14,6 +14,7 @@ use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::id::short_id;
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
+use itertools::Itertools;
 use networks::cluster::definitions::{self, OverlayRemoval};
 use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::default_drop::find_undecided_chains;
@@ -172,11 +173,8 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     });
     networks.sort_by_cached_key(|network| sort_key(&network.name));
 
-    let id = |network: &NetworkConfig| {
-        let id = &network.metadata.id;
-        if arguments.no_trunc { id.clone() } else { short_id(id).to_owned() }
-    };
     let length = if arguments.no_trunc { Length::Full } else { Length::Short };
+    let id = |network: &NetworkConfig| inspect::id(network, length).to_owned();
     let summary = |network: &NetworkConfig| inspect::summary(network, count_endpoints(network), length);
     let has_headings = format.as_ref().map_or(!arguments.quiet, |format| format.is_table);
     let text: String = if let Some(format) = format {
@@ -258,14 +256,10 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     let format = format.map(Format::parse).transpose()?;
 
     let snapshot = HostSnapshot::new(runtime);
-    let mut networks = Vec::new();
-    let mut errors = Vec::new();
-    for argument in &arguments.networks {
-        match snapshot.network(argument).or_else(|error| remote_overlays::find(&snapshot, argument).ok_or(error)) {
-            Ok(network) => networks.push(network),
-            Err(error) => errors.push(error),
-        }
-    }
+    let find = |argument: &String| {
+        snapshot.network(argument).or_else(|error| remote_overlays::find(&snapshot, argument).ok_or(error))
+    };
+    let (networks, errors): (Vec<_>, _) = arguments.networks.iter().map(find).partition_result();
 
     let attachments = snapshot.readable_attachments()?;
     let locator = &Locator::remembering();
@@ -278,11 +272,8 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
         Some(_) if is_json => format!("{}\n", json!(details)),
         Some(format) => format.render(&details, details.first().unwrap_or(&Value::Null), style)?,
         None if arguments.pretty => {
-            let texts: Vec<String> = networks
-                .iter()
-                .map(|network| pretty(network, locator, endpoints_of(attachments, network), style))
-                .collect();
-            texts.join("\n")
+            let describe = |network| pretty(network, locator, endpoints_of(attachments, network), style);
+            networks.iter().map(describe).join("\n")
         }
         // Serialising a JSON value cannot fail.
         None => serde_json::to_string_pretty(&Readable(&json!(details))).unwrap_or_default() + "\n",
@@ -302,7 +293,6 @@ fn endpoints_of<'a>(attachments: Option<&'a Attachments>, network: &NetworkConfi
 }
 
 fn pretty(network: &NetworkConfig, locator: &Locator, endpoints: Option<Vec<&SavedResult>>, style: Style) -> String {
-    let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.listed_name()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
     let file = match network.is_built_in() {
         true if is_remote_overlay(network) => "(on other hosts)".into(),
@@ -317,7 +307,7 @@ fn pretty(network: &NetworkConfig, locator: &Locator, endpoints: Option<Vec<&Sav
         ("driver", driver(network)),
         ("scope", scope(network)),
         ("subnet", &network.subnets().join(", ")),
-        ("plugins", &plugins.join(" → ")),
+        ("plugins", &network.plugins.iter().map(|plugin| plugin.listed_name()).join(" → ")),
         ("cniVersion", version),
         ("file", &file),
         ("endpoints", &count_text(endpoints.as_ref().map(Vec::len))),

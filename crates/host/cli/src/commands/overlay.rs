@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::hosts::{agent_state, last_contact, round_trip};
 use crate::ingress_ports::port_rows;
-use crate::output::{Detail, Length, Output, Style, cell, fit};
+use crate::output::{Detail, Length, Output, Style, cell};
 use crate::services;
 
 /// An overlay network that has no container on this host. Its containers cannot be listed, because `overlay-agent`
@@ -65,12 +65,8 @@ fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay
         if status.networks.iter().all(|local| local.definition.name != name) {
             let hosts = status.hosts.iter().filter(|host| !host.down && host.tunnel_addresses.contains_key(&vni));
             let hosts = hosts.map(|host| host.name.clone()).collect();
-            networks.push(RemoteOverlay {
-                name,
-                vni,
-                subnets: subnets.iter().map(ToString::to_string).collect(),
-                hosts,
-            });
+            let subnets = subnets.iter().map(ToString::to_string).collect();
+            networks.push(RemoteOverlay { name, vni, subnets, hosts });
         }
     }
     networks
@@ -98,8 +94,6 @@ fn text(
     }
     let ports = port_rows(status);
     if !ports.is_empty() {
-        // Escape control characters, but do not truncate: a port's list of containers can be long.
-        let ports: Vec<_> = ports.iter().map(|row| row.each_ref().map(|text| fit(text, usize::MAX))).collect();
         text += &format!("\n{}", style.table(["NETWORK", "PORT OF ALL HOSTS", "CONTAINERS"], &ports));
     }
     if !remote_overlays.is_empty() {
@@ -124,9 +118,9 @@ fn service_row(OverlayService { network, service }: &OverlayService) -> [String;
     [
         cell(network),
         cell(&service.name),
-        services::list_virtual_addresses(service),
+        itertools::join(&service.virtual_addresses, ", "),
         format!("{}/{}", service.count_ready(), service.count_known()),
-        fit(&replicas.join(", "), usize::MAX),
+        replicas.join(", "),
     ]
 }
 
@@ -168,8 +162,8 @@ fn endpoint_table(status: &Status, detail: Detail, style: Style) -> String {
 fn endpoint_row(entry: &EndpointStatus, network: &Network) -> [String; 5] {
     // An endpoint without names is not a container, but a host's gateway in the overlay.
     let container = if entry.endpoint.names.is_empty() { "(gateway)" } else { entry.endpoint.short_name() };
-    let addresses: Vec<String> = entry.endpoint.addresses.iter().map(ToString::to_string).collect();
-    [&network.definition.name, container, &addresses.join(", "), &entry.mac, &entry.host].map(cell)
+    let addresses = itertools::join(&entry.endpoint.addresses, ", ");
+    [&network.definition.name, container, &addresses, &entry.mac, &entry.host].map(cell)
 }
 
 #[cfg(test)]

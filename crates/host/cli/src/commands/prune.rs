@@ -6,6 +6,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::display_name;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
+use itertools::Itertools;
 use networks::remove::prune::{self, PruneOptions, Report};
 use networks::remove::remove_unused;
 use serde_json::{Value, json};
@@ -13,8 +14,7 @@ use serde_json::{Value, json};
 use crate::arguments::PruneArguments;
 use crate::filter::{Usage, is_selected};
 use crate::inspect::endpoints_json;
-use crate::output::fit;
-use crate::output::{Output, Style, confirm};
+use crate::output::{Output, Style, confirm, fit};
 
 /// Returns the networks that `cnm prune` should remove because no container uses them. Like `docker network prune`, it
 /// first asks the user for confirmation, except with `--force` or `--dry-run`.
@@ -56,17 +56,10 @@ pub(crate) fn prune(
         return Ok(Output::new(report_text(&report, &options, style), report_json(locator, &report, &options)));
     }
 
-    let mut reports = Vec::new();
-    let mut errors = Vec::new();
     // `prune_all` skips the `unused` networks, because `remove_unused` prunes them.
-    for result in
-        prune::prune_all(runtime, &options, unused)?.into_iter().chain(remove_unused(runtime, unused, &options)?)
-    {
-        match result {
-            Ok(report) => reports.push(report),
-            Err(error) => errors.push(error),
-        }
-    }
+    let pruned = prune::prune_all(runtime, &options, unused)?;
+    let removed = remove_unused(runtime, unused, &options)?;
+    let (reports, errors): (Vec<_>, _) = pruned.into_iter().chain(removed).partition_result();
     let text = reports.iter().map(|report| report_text(report, &options, style)).collect();
     let json = reports.iter().map(|report| report_json(locator, report, &options)).collect();
     Ok(Output { text, json, errors })

@@ -1,11 +1,11 @@
 //! `cnm sandbox`: creates, removes and lists sandboxes, which here are the named network namespaces in `/run/netns`.
 
-use std::collections::HashMap;
 use std::io;
 
 use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::container::{display_name, is_generated_sandbox_name};
 use engine_client::storage::engine_command;
+use itertools::Itertools;
 use linux::named_netns;
 use networks::connect::name_files;
 use networks::remove::IfInUse;
@@ -88,7 +88,8 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let names = named_netns::list()
         .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot read {}: {error}", named_netns::DIRECTORY)))?;
     let snapshot = HostSnapshot::new(runtime);
-    let mut by_path = snapshot.readable_attachments()?.map(|attachments| group_by_sandbox(attachments.all()));
+    let saved_results = snapshot.readable_attachments()?.map(|attachments| attachments.all());
+    let mut by_path = saved_results.map(|all| all.iter().into_group_map_by(|saved| without_var(&saved.netns)));
     let locator = Locator::default();
 
     let mut rows = Vec::new();
@@ -114,17 +115,7 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     Ok(Output::new(style.table(["NAME", "STATE", "NETWORKS"], &rows), json.into()))
 }
 
-fn group_by_sandbox(saved_results: &[SavedResult]) -> HashMap<&str, Vec<&SavedResult>> {
-    let mut by_path: HashMap<_, Vec<_>> = HashMap::new();
-    for saved in saved_results {
-        by_path.entry(without_var(&saved.netns)).or_default().push(saved);
-    }
-    by_path
-}
-
 /// Lists a sandbox's networks and interfaces, like `bridge (eth0), lan (eth1)`.
 fn networks_text<'a>(saved_results: impl IntoIterator<Item = &'a SavedResult>) -> String {
-    let networks: Vec<String> =
-        saved_results.into_iter().map(|saved| format!("{} ({})", saved.id.network, saved.id.ifname)).collect();
-    networks.join(", ")
+    saved_results.into_iter().map(|saved| format!("{} ({})", saved.id.network, saved.id.ifname)).join(", ")
 }

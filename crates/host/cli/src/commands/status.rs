@@ -3,18 +3,21 @@
 //! The module `diagnosis::status` runs the checks. This file formats their results as text and as JSON.
 
 use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
 use diagnosis::probes::{ProbedConnection, Probes};
 use diagnosis::status::{self, Findings, ListsInForce, NetworkReport, NetworkStatus};
 use docker_driver::Containers;
+use fast_path::{HostKind, Obstacle, State};
+use model::Problem;
 use networks::default_drop;
+use networks::properties::has_pod_routes;
 use networks::store::snapshot::HostSnapshot;
 use serde_json::json;
-use system::message::short_list;
+use system::message::{and_more, short_list};
 use system::process::is_root;
 
 use crate::container_names::insert_names;
-use crate::fast_path::FastPathStatus;
 use crate::hosts::port_test_table;
 use crate::output::{Detail, Output, Style, cell, escape_control_characters, sort_key};
 
@@ -32,23 +35,16 @@ pub(crate) fn of_host(runtime: &Runtime, detail: Detail, style: Style) -> Result
     if !report.networks.is_empty() {
         let rows: Vec<_> = report.networks.iter().map(network_row).collect();
         tables.push(style.table(["NETWORK", "DRIVER", "CONTAINERS", "STATE"], &rows));
-        tables.push(
-            report
-                .networks
-                .iter()
-                .map(|network| lists_line(&network.name, network.allow_lists.as_ref(), &report.findings))
-                .collect(),
-        );
+        let lists = |network: &NetworkStatus| lists_line(&network.name, network.allow_lists.as_ref(), &report.findings);
+        tables.push(report.networks.iter().map(lists).collect());
     }
     if !report.hosts.is_empty() {
         tables.push(port_test_table(&report.hosts, style));
     }
 
     tables.push(probes_text(&report.probes, detail, style));
-    let fast_path = FastPathStatus::examine(snapshot.networks_without_warnings()?);
-    if !fast_path.is_unwanted {
-        tables.push(escape_control_characters(&fast_path.to_line()));
-    }
+    let fast_path = examine_fast_path(snapshot.networks_without_warnings()?);
+    tables.push(escape_control_characters(&fast_path.text));
     tables.retain(|table| !table.is_empty());
     if !report.default_drop_chains.is_empty() {
         tables.push(default_drop::describe(&report.default_drop_chains));
@@ -68,8 +64,31 @@ pub(crate) fn of_host(runtime: &Runtime, detail: Detail, style: Style) -> Result
         text += &format!("\n{}\n", summarize(&report.findings, &report.probes, style));
     }
     let mut json = json!(report);
-    json["fastPath"] = json!(fast_path);
+    json["fastPath"] = fast_path.json;
     Ok(Output::new(text, json).with_problems(&report.findings.problems))
+}
+
+/// Describes the state of the fast path. The text is empty if the host has not asked for the fast path.
+fn examine_fast_path(networks: &[NetworkConfig]) -> Output {
+    let (host, daemon) = if networks.iter().any(has_pod_routes) {
+        (HostKind::KubernetesNode, "cnm's pod")
+    } else {
+        (HostKind::Other, "cnm-repair.service")
+    };
+    let state = fast_path::examine(host);
+    let (name, reason) = match &state {
+        Ok(State::On) => ("on", None),
+        Ok(State::Waiting) => ("off", Some(format!("the firewall has just changed, or {daemon} does not run"))),
+        Ok(State::Off(obstacle)) => ("off", Some(obstacle.to_string())),
+        Err(error) => ("unknown", Some(error.to_string())),
+    };
+
+    let text = match &reason {
+        _ if state == Ok(State::Off(Obstacle::NotWanted)) => String::new(),
+        Some(reason) => format!("fast path: {name}: {reason}\n"),
+        None => format!("fast path: {name}\n"),
+    };
+    Output::new(text, json!({"state": name, "reason": reason}))
 }
 
 /// Returns the last line for a host without a `problem:`. It says "no problems" only if nothing above contradicts it.
@@ -96,8 +115,7 @@ fn lists_line(network: &str, lists: Option<&ListsInForce>, findings: &Findings) 
     for (key, entries) in lists.into_iter().flatten().rev() {
         let Some(entries) = entries else { continue };
         let (shown, rest) = entries.split_at(entries.len().min(MAX_ENTRIES));
-        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-        options.push(format!("{key}={}{more}", shown.join(",")));
+        options.push(format!("{key}={}{}", shown.join(","), and_more(rest.len())));
     }
     let mut state = match lists {
         None => "unknown".to_owned(),
@@ -221,14 +239,8 @@ fn scope_text(findings: &Findings, style: Style) -> String {
 
 fn findings_text(snapshot: &HostSnapshot<'_>, findings: &Findings, style: Style) -> String {
     // The details keep the paths: a command there may reconnect a container, whose name is unknown in between.
-    let warnings =
-        findings.warnings.iter().map(|warning| style.warning(&insert_names(snapshot, &warning.msg), &warning.details));
-    warnings
-        .chain(
-            findings
-                .problems
-                .iter()
-                .map(|problem| style.problem(&insert_names(snapshot, &problem.msg), &problem.details)),
-        )
-        .collect()
+    let describe = |problem: &Problem| insert_names(snapshot, &problem.msg);
+    let warnings = findings.warnings.iter().map(|warning| style.warning(&describe(warning), &warning.details));
+    let problems = findings.problems.iter().map(|problem| style.problem(&describe(problem), &problem.details));
+    warnings.chain(problems).collect()
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::arguments::TraceArguments;
 use crate::container_names::insert_names;
-use crate::output::{Output, Style, escape_control_characters};
+use crate::output::{Detail, Output, Style, escape_control_characters};
 
 pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) -> Result<Output, Error> {
     let TraceArguments { from, to, ipv4, ipv6, interface, via, size, verbose } = arguments;
@@ -24,8 +24,7 @@ pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) 
     let snapshot = &HostSnapshot::new(runtime);
     let (report, continuation) = trace::trace(snapshot, &options)?;
 
-    let detail = if verbose { Detail::Verbose } else { Detail::Summary };
-    let mut text = insert_names(snapshot, &format_report(&report, detail, style));
+    let mut text = insert_names(snapshot, &format_report(&report, Detail::from_flag(verbose), style));
     if let Some(Continuation { host, command }) = &continuation {
         text += &format!("continue on {}: {command}\n", escape_control_characters(host));
     }
@@ -33,13 +32,6 @@ pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) 
     json["verdict"] = json!(report.verdict());
     json["continue"] = json!(continuation);
     Ok(Output::new(text, json).with_problems(report.cause.as_slice()))
-}
-
-/// Whether the report speaks of links and chains, too.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Detail {
-    Summary,
-    Verbose,
 }
 
 /// Formats a report. It ends with the verdict, and what the user should do about it.

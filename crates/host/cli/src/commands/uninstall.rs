@@ -210,7 +210,7 @@ fn describe_containers(RevertReport { handed_over, to_restart, .. }: &RevertRepo
 fn describe_networks(DependentNetworks { to_change, with_own_plugins }: &DependentNetworks) -> String {
     let mut text = String::new();
     for (network, plugins) in with_own_plugins {
-        text += &format!("the network {network} still needs cnm's {}\n", Vec::from_iter(plugins.clone()).join(", "));
+        text += &format!("the network {network} still needs cnm's {}\n", itertools::join(plugins, ", "));
     }
     if !to_change.is_empty() {
         text += "warning: change these networks before you start a container in them; the reasons are listed below:\n";

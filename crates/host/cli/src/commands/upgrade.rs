@@ -39,18 +39,12 @@ pub(crate) fn upgrade(runtime: &Runtime, caller: Caller) -> Result<Output, Error
         }
     }
     if let Err(error) = require_own_plugins(runtime) {
-        eprintln!(
-            "warning: other projects' plugins can still run cnm's networks unprotected: {error}; correct that error, \
-             and run `cnm upgrade`"
-        );
+        warn_of_failed_step("other projects' plugins can still run cnm's networks unprotected", error);
     }
     let chains_before = default_drop_chains().map_err(warn).unwrap_or_default();
     let replaced = replace_daemons()?;
     if let Err(error) = networks::store::holders::take_over() {
-        eprintln!(
-            "warning: containers may get other addresses after a reboot: {error}; correct that error, and run \
-             `cnm upgrade`"
-        );
+        warn_of_failed_step("containers may get other addresses after a reboot", error);
     }
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
@@ -59,10 +53,7 @@ pub(crate) fn upgrade(runtime: &Runtime, caller: Caller) -> Result<Output, Error
     match mark_endpoints(runtime) {
         Ok(0) => {}
         Ok(count) => text.push_str(&format!("existing container interfaces that cnm has taken over: {count}\n")),
-        Err(error) => eprintln!(
-            "warning: cannot take over the containers of the previous CNI plugins: {error}; correct that error, and \
-             run `cnm upgrade`"
-        ),
+        Err(error) => warn_of_failed_step("cannot take over the containers of the previous CNI plugins", error),
     }
     let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
     let cut_off_messages = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
@@ -98,4 +89,8 @@ pub(crate) fn upgrade(runtime: &Runtime, caller: Caller) -> Result<Output, Error
         json["cutOff"] = json!(cut_off_messages);
     }
     Ok(Output::new(text, json))
+}
+
+fn warn_of_failed_step(effect: &str, error: Error) {
+    eprintln!("warning: {effect}: {error}; correct that error, and run `cnm upgrade`");
 }

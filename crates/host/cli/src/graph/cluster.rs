@@ -18,10 +18,8 @@ pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) 
         networks: networks.to_vec(),
         ..GraphHost::default()
     };
-    [this_host]
-        .into_iter()
-        .chain(status.hosts.iter().map(|host| describe_other_host(host, networks, status, length)))
-        .collect()
+    let other_hosts = status.hosts.iter().map(|host| describe_other_host(host, networks, status, length));
+    [this_host].into_iter().chain(other_hosts).collect()
 }
 
 /// Describes another host of the cluster for the graph. `drawn` lists the networks that the graph shows; the host's
@@ -48,10 +46,7 @@ fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Sta
             containers: endpoints.map(describe_container).collect(),
             ..GraphNetwork::default()
         };
-        network.sort();
-        if length == Length::Short {
-            network.shorten();
-        }
+        network.arrange(length);
         graph_host.networks.push(network);
 
         let reported = problems().filter(|problem| problem.vni == Some(overlay.vni));

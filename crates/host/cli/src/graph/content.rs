@@ -4,7 +4,7 @@ use diagnosis::services::Service;
 use serde::Serialize;
 
 use crate::output::{Length, fit, sort_key};
-use crate::services::{list_replicas, list_virtual_addresses};
+use crate::services::list_replicas;
 
 /// How many containers of a network are drawn without `--no-trunc`.
 const MAX_CONTAINERS: usize = 20;
@@ -74,7 +74,7 @@ pub(crate) enum HostPath {
 }
 
 impl GraphNetwork {
-    pub(crate) fn sort(&mut self) {
+    fn sort(&mut self) {
         self.containers.sort_by_cached_key(|container| (sort_key(&container.name), container.ifname.clone()));
     }
 
@@ -91,9 +91,11 @@ impl GraphNetwork {
         }
     }
 
-    /// Truncates a long container list. Containers with problems are kept in preference to healthy ones.
-    pub(crate) fn shorten(&mut self) {
-        if self.containers.len() > MAX_CONTAINERS {
+    /// Sorts the containers. [`Length::Short`] also truncates a long list, and keeps containers with problems in
+    /// preference to healthy ones.
+    pub(crate) fn arrange(&mut self, length: Length) {
+        self.sort();
+        if length == Length::Short && self.containers.len() > MAX_CONTAINERS {
             self.containers.sort_by_key(|container| container.problems.is_empty());
             self.more_containers = self.containers.len() - MAX_CONTAINERS;
             self.containers.truncate(MAX_CONTAINERS);
@@ -112,7 +114,7 @@ impl GraphNetwork {
 
         let mut lines = Vec::new();
         for service in &services {
-            let title = format!("service {} at {}", service.name, list_virtual_addresses(service));
+            let title = format!("service {} at {}", service.name, itertools::join(&service.virtual_addresses, ", "));
             lines.extend(wrap(title.split(' '), " ", width));
             let replicas = wrap(list_replicas(service, length).split(' '), " ", width - INDENT.len());
             lines.extend(replicas.iter().map(|line| format!("{INDENT}{line}")));

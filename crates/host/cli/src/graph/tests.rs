@@ -78,8 +78,7 @@ fn networks() -> Vec<GraphNetwork> {
             ..GraphNetwork::default()
         },
     ];
-    networks.iter_mut().for_each(GraphNetwork::sort);
-    networks.iter_mut().for_each(GraphNetwork::shorten);
+    networks.iter_mut().for_each(|network| network.arrange(Length::Short));
     networks
 }
 

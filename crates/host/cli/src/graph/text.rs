@@ -13,6 +13,10 @@ const BRANCH_WIDTH: usize = 3;
 /// reserved for the `! ` in front of a problem's text.
 const GAP_WIDTH: usize = 2;
 
+/// How a container's first line and its further lines begin.
+const MIDDLE_BRANCH: [&str; 2] = ["├─ ", "│  "];
+const LAST_BRANCH: [&str; 2] = ["└─ ", "   "];
+
 /// Draws each network as a tree with its containers. A tree that has more than one line is set off by empty lines.
 pub(crate) fn draw(networks: &[GraphNetwork], length: Length, style: Style) -> String {
     let mut text = String::new();
@@ -48,10 +52,8 @@ fn draw_network(network: &GraphNetwork, length: Length, style: Style) -> String 
 
     let more = network.more_text();
     let bar = if network.containers.is_empty() && more.is_none() { "   " } else { "│  " };
-    for line in network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", WIDTH - BRANCH_WIDTH)) {
-        text.push_str(&format!("{bar}{line}\n"));
-    }
-    for line in network.service_lines(length, WIDTH - BRANCH_WIDTH) {
+    let ports = network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", WIDTH - BRANCH_WIDTH));
+    for line in ports.chain(network.service_lines(length, WIDTH - BRANCH_WIDTH)) {
         text.push_str(&format!("{bar}{line}\n"));
     }
     text.push_str(&draw_problems(&network.problems, bar, style));
@@ -59,7 +61,7 @@ fn draw_network(network: &GraphNetwork, length: Length, style: Style) -> String 
     let width = network.containers.iter().map(|container| fit(&container.name, NAME_WIDTH).chars().count()).max();
     for (number, container) in network.containers.iter().enumerate() {
         let is_last = number + 1 == network.containers.len() && more.is_none();
-        let branch = if is_last { Branch::Last } else { Branch::Middle };
+        let branch = if is_last { LAST_BRANCH } else { MIDDLE_BRANCH };
         text.push_str(&draw_container(container, width.unwrap_or_default(), branch, style));
     }
     if let Some(more) = more {
@@ -68,19 +70,11 @@ fn draw_network(network: &GraphNetwork, length: Length, style: Style) -> String 
     text
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Branch {
-    Middle,
-    Last,
-}
-
-fn draw_container(container: &Container, name_width: usize, branch: Branch, style: Style) -> String {
-    let (branch, bar) = if branch == Branch::Last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
+fn draw_container(container: &Container, name_width: usize, [branch, bar]: [&str; 2], style: Style) -> String {
     let words = std::iter::once(&container.ifname).chain(&container.addresses).chain(&container.ports);
     let mut text = String::new();
-    for (number, line) in
-        wrap(words.map(String::as_str), "  ", WIDTH - name_width - BRANCH_WIDTH - GAP_WIDTH).iter().enumerate()
-    {
+    let lines = wrap(words.map(String::as_str), "  ", WIDTH - name_width - BRANCH_WIDTH - GAP_WIDTH);
+    for (number, line) in lines.iter().enumerate() {
         let (start, name) = if number == 0 { (branch, fit(&container.name, NAME_WIDTH)) } else { (bar, String::new()) };
         let padding = " ".repeat(name_width - name.chars().count());
         text.push_str(&format!("{start}{}{padding}  {line}\n", style.bold(&name)));
