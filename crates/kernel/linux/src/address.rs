@@ -11,13 +11,13 @@ use model::{Address, KernelError, Netns};
 use netlink::{Batch, Message, flags, read_ip, read_u32};
 use nix::libc::{
     self, IFA_ADDRESS, IFA_BROADCAST, IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_NODAD, IFA_F_NOPREFIXROUTE,
-    IFA_F_PERMANENT, IFA_F_TEMPORARY, IFA_F_TENTATIVE, IFA_FLAGS, IFA_LOCAL, RT_SCOPE_LINK, RTM_DELADDR, RTM_GETADDR,
-    RTM_NEWADDR,
+    IFA_F_PERMANENT, IFA_F_TEMPORARY, IFA_F_TENTATIVE, IFA_FLAGS, IFA_LOCAL, RT_SCOPE_LINK, RT_SCOPE_UNIVERSE,
+    RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR,
 };
 
 pub(crate) use self::wait::wait_for;
-use crate::rtnetlink::family;
-use crate::sockets::Sockets;
+use crate::rtnetlink::{family, link_header};
+use crate::sockets::{Sockets, set_option};
 
 /// Length of `struct ifaddrmsg`.
 const HEADER: usize = 8;
@@ -26,10 +26,8 @@ const IFA_TARGET_NETNSID: u16 = 10;
 
 /// Encodes `struct ifaddrmsg`. In a dump request, the family 0 and the index 0 select all families and links.
 fn header(family: u8, prefix_length: u8, index: u32) -> [u8; HEADER] {
-    let mut bytes = [0; HEADER];
-    bytes[0] = family;
+    let mut bytes = link_header(family, index);
     bytes[1] = prefix_length;
-    bytes[4..].copy_from_slice(&index.to_ne_bytes());
     bytes
 }
 
@@ -71,6 +69,17 @@ pub(crate) fn list_all(sockets: &mut Sockets, netns: Netns) -> Result<Vec<(u32, 
     Ok(dump(sockets, netns, 0)?.into_iter().map(|address| (address.link, address.net)).collect())
 }
 
+/// Returns the global addresses of a host link that the kernel would not create again in another namespace, in the
+/// kernel's order.
+pub(crate) fn list_configured(sockets: &mut Sockets, link: u32) -> Result<Vec<IpNet>, KernelError> {
+    let parse_configured = |message: &Message<'_>| {
+        let address = parse(message)?;
+        let expires = address.net.addr().is_ipv6() && address.ipv6_flags & IFA_F_PERMANENT == 0;
+        (address.link == link && address.scope == RT_SCOPE_UNIVERSE && !expires).then_some(address.net)
+    };
+    sockets.dump(Netns::Host, "list addresses", |batch| batch.list(RTM_GETADDR, &header(0, 0, 0)), parse_configured)
+}
+
 /// Returns the permanent addresses in the network namespace `netns_id`, each with the index of its link. Addresses from
 /// SLAAC are not permanent. The list is empty if the namespace is gone, or can never be listed.
 pub(crate) fn list_in_other_netns(sockets: &mut Sockets, netns_id: i32) -> Result<Vec<(u32, IpAddr)>, KernelError> {
@@ -99,6 +108,7 @@ const UNSTABLE_FLAGS: [u32; 4] = [IFA_F_DADFAILED, IFA_F_TEMPORARY, IFA_F_DEPREC
 struct ListedAddress {
     link: u32,
     net: IpNet,
+    scope: u8,
     /// The `IFA_F_…` flags of an IPv6 address. 0 for IPv4, where the bit of `IFA_F_TEMPORARY` has another meaning.
     ipv6_flags: u32,
 }
@@ -114,13 +124,7 @@ fn dump(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<ListedAddr
 /// Makes the kernel choose a stable source address for an IPv6 socket, even if the host prefers temporary addresses
 /// (`use_tempaddr` 2). Call it before the socket is connected.
 pub fn prefer_stable_source(socket: &impl AsRawFd) -> io::Result<()> {
-    let value = libc::IPV6_PREFER_SRC_PUBLIC;
-    let length = size_of_val(&value) as libc::socklen_t;
-    let option = libc::IPV6_ADDR_PREFERENCES;
-    // SAFETY: the pointer and the length describe `value`, which outlives the call.
-    let result =
-        unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_IPV6, option, (&raw const value).cast(), length) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_ADDR_PREFERENCES, &libc::IPV6_PREFER_SRC_PUBLIC)
 }
 
 /// Returns the address at which `peer` should reach the calling thread's network namespace: the source address of the
@@ -150,5 +154,5 @@ fn parse(message: &Message<'_>) -> Option<ListedAddress> {
         return None;
     }
     let ipv6_flags = if ip.is_ipv6() { header[2].into() } else { 0 };
-    Some(ListedAddress { link, net: IpNet::new(ip, prefix_length).ok()?, ipv6_flags })
+    Some(ListedAddress { link, net: IpNet::new(ip, prefix_length).ok()?, scope, ipv6_flags })
 }

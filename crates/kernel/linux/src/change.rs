@@ -11,6 +11,7 @@ use system::trace::Trace;
 
 use crate::link::{self, bridge_port};
 use crate::neighbour::Origin;
+use crate::rule::Operation::{Add, Delete};
 use crate::sockets::Sockets;
 use crate::{address, neighbour, route, rule, tc};
 
@@ -165,8 +166,8 @@ fn encode(batch: &mut Batch, change: &Change, index: u32) {
         Change::DeleteVlan(_, range) => bridge_port::delete_vlans(batch, index, *range),
         Change::AddAddress(_, address) => address::add(batch, index, address),
         Change::DeleteAddress(_, address) => address::delete(batch, index, address),
-        Change::AddRoute(route) => route::add(batch, route),
-        Change::AddRouteWithLockedMtu(route) => route::add_with_locked_mtu(batch, route),
+        Change::AddRoute(route) => route::add(batch, route, 0),
+        Change::AddRouteWithLockedMtu(route) => route::add(batch, route, route::LOCKED_MTU),
         Change::DeleteRoute(route) => route::delete(batch, route),
         // `Origin::Local` omits the flag `extern_learn`, which marks the entries of daemons like `overlay-agent`.
         Change::SetFdb(_, entry) => neighbour::set(batch, index, entry.into(), Origin::Local),
@@ -174,12 +175,12 @@ fn encode(batch: &mut Batch, change: &Change, index: u32) {
         Change::SetNeighbour(_, neighbour) => neighbour::set(batch, index, neighbour.into(), Origin::Local),
         Change::DeleteNeighbour(_, neighbour) => neighbour::delete(batch, index, neighbour.into()),
         Change::Qdisc(_, change) => tc::encode(batch, index, change),
-        Change::AddRule(rule) => rule::add(batch, rule),
-        Change::DeleteRule(rule) => rule::delete(batch, rule),
-        Change::AddSourceRule(rule) => rule::add_for_source(batch, rule),
-        Change::AddPolicyRule(rule) => rule::add_policy(batch, rule),
-        Change::DeletePolicyRule(rule) => rule::delete_policy(batch, rule),
-        Change::DeleteSourceRule(rule) => rule::delete_for_source(batch, rule),
+        Change::AddRule(rule) => rule::write(batch, Add, rule),
+        Change::DeleteRule(rule) => rule::write(batch, Delete, rule),
+        Change::AddSourceRule(rule) => rule::write_for_source(batch, Add, rule),
+        Change::DeleteSourceRule(rule) => rule::write_for_source(batch, Delete, rule),
+        Change::AddPolicyRule(rule) => rule::write_policy(batch, Add, rule),
+        Change::DeletePolicyRule(rule) => rule::write_policy(batch, Delete, rule),
         Change::DeleteLink(_) => _ = link::delete(batch, index),
         Change::DeleteGroup(group) => link::delete_group(batch, *group),
         Change::DeleteInOtherNetns(netns_id, index) => link::delete_in_other_netns(batch, *netns_id, *index),

@@ -46,13 +46,8 @@ impl Linux {
     /// Opens the netlink connection to the kernel for one call of a plugin. The calling thread must be in the host's
     /// network namespace.
     pub fn open(sandbox: Option<Sandbox>) -> Result<Self, KernelError> {
-        Ok(Self {
-            sockets: Sockets::open(sandbox)?,
-            firewall: host_firewall(),
-            state_files: HostStateFiles,
-            dns_server: None,
-            lock: None,
-        })
+        let sockets = Sockets::open(sandbox)?;
+        Ok(Self { sockets, firewall: host_firewall(), state_files: HostStateFiles, dns_server: None, lock: None })
     }
 
     /// Like [`Kernel::firewall`], with the methods that only the host's firewall has.
@@ -120,10 +115,7 @@ impl Linux {
     /// If there is no sandbox.
     pub fn assign_sandbox_id(&mut self) -> Result<(), KernelError> {
         let sandbox = self.sockets.sandbox_fd()?;
-        // Ignore a refusal: it means that the sandbox already has a netns ID.
-        self.sockets
-            .send(Netns::Host, "set the container's netns ID", |batch| netns_id::assign(batch, sandbox))
-            .map(drop)
+        netns_id::ensure(&mut self.sockets, sandbox, "set the container's netns ID")
     }
 }
 
@@ -240,7 +232,8 @@ impl Kernel for Linux {
     }
 
     fn link_network(&mut self, link: u32) -> Result<LinkNetwork, KernelError> {
-        link::network::read(&mut self.sockets, link)
+        let addresses = address::list_configured(&mut self.sockets, link)?;
+        Ok(LinkNetwork { addresses, routes: route::list_configured(&mut self.sockets, link)? })
     }
 
     fn addresses(&mut self, netns: Netns, link: u32) -> Result<Vec<IpNet>, KernelError> {
@@ -312,13 +305,8 @@ impl Kernel for Linux {
     }
 
     fn dns_server(&mut self) -> Result<&mut dyn DnsServer, KernelError> {
-        let missing = || {
-            KernelError::other(
-                "use the DNS server",
-                "only CNI plugins can use container DNS; this is a bug in cnm, please report it",
-            )
-        };
-        let server = self.dns_server.as_deref_mut().ok_or_else(missing)?;
+        let advice = "only CNI plugins can use container DNS; this is a bug in cnm, please report it";
+        let server = self.dns_server.as_deref_mut().ok_or_else(|| KernelError::other("use the DNS server", advice))?;
         // Pass the cookie (`SO_NETNS_COOKIE`) of the container's network namespace to the DNS server. The server needs
         // this unique id because a new namespace can get the inode number of a deleted one. The cookie is read from a
         // socket in the namespace, so it is `None` if this call has no container.

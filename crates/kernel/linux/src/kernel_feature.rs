@@ -105,10 +105,8 @@ fn never_loads_modules() -> bool {
 fn modprobe_would_load(module: &str) -> bool {
     let Ok(modprobe) = std::fs::read_to_string(MODPROBE_SYSCTL) else { return false };
     let modprobe = Path::new(modprobe.trim());
-    let mut call = Call::new(modprobe);
-    let arguments = ["--dry-run", "--quiet", "--", module];
-    call.arguments = &arguments;
-    call.limits = Limits { time: Some(MODPROBE_TIMEOUT), ..Limits::default() };
+    let limits = Limits { time: Some(MODPROBE_TIMEOUT), ..Limits::default() };
+    let call = Call { arguments: &["--dry-run", "--quiet", "--", module], limits, ..Call::new(modprobe) };
     modprobe.is_absolute() && process::run(&call).is_ok_and(|output| output.status.success())
 }
 

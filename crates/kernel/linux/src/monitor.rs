@@ -15,7 +15,7 @@ use nix::libc::{
 
 use crate::link::{is_injector, parse_link};
 use crate::rtnetlink::{AF_BRIDGE, offset};
-use crate::rule;
+use crate::{route, rule};
 
 /// Offset of the link index in `struct ifinfomsg` and in `struct ifaddrmsg`.
 const IFI_INDEX: usize = 4;
@@ -25,8 +25,6 @@ const IFI_FLAGS: usize = 8;
 const IFI_CHANGE: usize = 12;
 /// Offset of `ifa_scope` in `struct ifaddrmsg`.
 const IFA_SCOPE: usize = 3;
-/// Length of `struct rtmsg`.
-const ROUTE_HEADER: usize = 12;
 /// Length of `struct netconfmsg`, with padding.
 const NETCONF_HEADER: usize = 4;
 const NETCONFA_IFINDEX: u16 = 1;
@@ -60,10 +58,8 @@ impl HostMonitor {
     /// Subscribes to the notifications, in the network namespace of the calling thread.
     pub fn open() -> io::Result<Self> {
         let mut socket = Netlink::open(netlink::ROUTE)?;
-        // The first subscription uses `join`, which also binds the socket, because an unbound socket receives no
-        // notifications.
-        socket.join(RTNLGRP_LINK)?;
-        for group in [
+        socket.join_all(&[
+            RTNLGRP_LINK,
             RTNLGRP_IPV4_IFADDR,
             RTNLGRP_IPV6_IFADDR,
             RTNLGRP_IPV4_ROUTE,
@@ -72,9 +68,7 @@ impl HostMonitor {
             RTNLGRP_IPV6_RULE,
             RTNLGRP_IPV4_NETCONF,
             RTNLGRP_IPV6_NETCONF,
-        ] {
-            socket.socket().add_membership(group)?;
-        }
+        ])?;
         Ok(Self(socket))
     }
 
@@ -135,7 +129,7 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         RTM_NEWADDR => Some(HostChange::LinkImproved),
         RTM_DELADDR => number_at(IFI_INDEX).map(HostChange::LinkDegraded),
         RTM_DELROUTE if is_subnet_route(message) => {
-            message.attributes(ROUTE_HEADER).find(RTA_OIF).map(read_u32).map(HostChange::LinkDegraded)
+            message.attributes(route::HEADER).find(RTA_OIF).map(read_u32).map(HostChange::LinkDegraded)
         }
         RTM_NEWROUTE if message.payload.get(offset::DST_LEN) == Some(&0) => Some(HostChange::LinkImproved),
         // Report a deleted rule only if it belongs to cnm or to the kernel: `rule::parse` returns `None` for other
@@ -155,8 +149,7 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
 /// namespace of the calling thread. The socket keeps that namespace alive.
 pub fn open_address_monitor() -> io::Result<OwnedFd> {
     let mut netlink = Netlink::open(netlink::ROUTE)?;
-    netlink.join(RTNLGRP_IPV4_IFADDR)?;
-    netlink.socket().add_membership(RTNLGRP_IPV6_IFADDR)?;
+    netlink.join_all(&[RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR])?;
     netlink.socket().set_nonblocking(true)?;
     netlink.socket().as_fd().try_clone_to_owned()
 }

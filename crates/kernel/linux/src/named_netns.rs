@@ -46,31 +46,27 @@ pub fn is_valid_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= 255 && !name.contains(['/', '\0']) && name != "." && name != ".."
 }
 
+fn check_name(name: &str) -> io::Result<()> {
+    is_valid_name(name).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "not a valid file name"))
+}
+
 /// Creates a named network namespace. Its loopback device is down, as after `ip netns add`.
 ///
 /// # Errors
 /// `AlreadyExists` if the name is taken. A failed call leaves no new namespace or name behind.
 pub fn create(name: &str) -> io::Result<PathBuf> {
-    if !is_valid_name(name) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a valid file name"));
-    }
+    check_name(name)?;
     prepare_directory()?;
     let path = path(name);
     OpenOptions::new().read(true).write(true).create_new(true).mode(0o444).open(&path)?;
     // unshare(2) moves the calling thread to the new namespace, so it is called in a new thread.
     let target = path.clone();
-    let created = std::thread::spawn(move || -> io::Result<()> {
+    let thread = std::thread::spawn(move || -> io::Result<()> {
         unshare(CloneFlags::CLONE_NEWNET)?;
-        mount(Some(THREAD_NETNS), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
-        Ok(())
-    })
-    .join()
-    .unwrap_or_else(|_| {
-        Err(io::Error::other(
-            "the thread that creates the namespace has panicked; this is a bug in cnm, please report it",
-        ))
+        Ok(mount(Some(THREAD_NETNS), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
     });
-    if let Err(error) = created {
+    let advice = "the thread that creates the namespace has panicked; this is a bug in cnm, please report it";
+    if let Err(error) = thread.join().unwrap_or_else(|_| Err(io::Error::other(advice))) {
         let _ = fs::remove_file(&path);
         return Err(error);
     }
@@ -82,9 +78,7 @@ pub fn create(name: &str) -> io::Result<PathBuf> {
 /// # Errors
 /// `NotFound` if there is no such name.
 pub fn remove(name: &str) -> io::Result<()> {
-    if !is_valid_name(name) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a valid file name"));
-    }
+    check_name(name)?;
     let path = path(name);
     match umount2(&path, MntFlags::MNT_DETACH) {
         // EINVAL: the namespace was unmounted before, and its file is left.

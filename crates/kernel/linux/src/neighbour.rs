@@ -13,7 +13,7 @@ use nix::libc::{
     RTM_GETNEIGH, RTM_NEWNEIGH,
 };
 
-use crate::rtnetlink::{AF_BRIDGE, family};
+use crate::rtnetlink::{AF_BRIDGE, family, link_header};
 use crate::sockets::Sockets;
 
 /// The flag `extern_learn`, for entries that a control plane such as `overlay-agent` writes.
@@ -111,9 +111,7 @@ impl ListedEntry {
 
 /// Encodes `struct ndmsg`, the header of a netlink message about a forwarding or neighbour entry.
 fn header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
-    let mut bytes = [0; HEADER];
-    bytes[0] = family;
-    bytes[4..8].copy_from_slice(&index.to_ne_bytes());
+    let mut bytes = link_header(family, index);
     bytes[8..10].copy_from_slice(&state.to_ne_bytes());
     bytes[10] = flags;
     bytes

@@ -1,7 +1,6 @@
 //! Access to the sandbox. [`Sandbox::open`] opens and validates it, and [`SandboxNetns::enter`] runs code in it.
 
 use std::collections::HashSet;
-use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, RawFd};
@@ -11,6 +10,7 @@ use std::path::Path;
 use model::KernelError;
 use model::errno::is_temporary;
 use netlink::{self, Netlink};
+use nix::errno::Errno;
 use nix::libc;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::statfs::{FsType, fstatfs};
@@ -40,27 +40,19 @@ pub(crate) struct SandboxNetns {
 }
 
 /// Why a path cannot be opened as a sandbox.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub enum SandboxError {
     /// The file does not exist.
+    #[display("no such file or directory")]
     Missing,
     /// The file is not a network namespace. Unmounting a namespace leaves such a file behind.
+    #[display("the file is not a network namespace")]
     NotANetns,
     /// The file is the network namespace of the host, in which the plugin runs.
+    #[display("it is the plugin's own namespace")]
     HostNetns,
     /// The file cannot be opened.
     Unreadable(io::Error),
-}
-
-impl fmt::Display for SandboxError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Missing => f.write_str("no such file or directory"),
-            Self::NotANetns => f.write_str("the file is not a network namespace"),
-            Self::HostNetns => f.write_str("it is the plugin's own namespace"),
-            Self::Unreadable(error) => error.fmt(f),
-        }
-    }
 }
 
 /// Whether a namespace file is a network namespace (`NS_GET_NSTYPE`, ioctl_ns(2)). Also true on kernels before 4.11,
@@ -86,10 +78,7 @@ pub(crate) fn open_netns_of(socket: &Netlink) -> io::Result<File> {
 pub fn netns_of_socket(socket: BorrowedFd<'_>) -> io::Result<File> {
     const SIOCGSKNS: libc::Ioctl = 0x894c;
     // SAFETY: the request takes no argument and touches no memory of this process; the descriptor is open.
-    let descriptor = unsafe { libc::ioctl(socket.as_raw_fd(), SIOCGSKNS) };
-    if descriptor < 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let descriptor = Errno::result(unsafe { libc::ioctl(socket.as_raw_fd(), SIOCGSKNS) })?;
     // SAFETY: the kernel has just created this descriptor, and nothing else uses it.
     Ok(unsafe { File::from_raw_fd(descriptor) })
 }
@@ -122,9 +111,7 @@ pub fn netns_paths_of_processes() -> Result<Vec<String>, KernelError> {
         let path = format!("/proc/{process}/ns/net");
         match fs::metadata(&path) {
             Ok(file) if inodes.insert(file.ino()) => paths.push(path),
-            Err(error) if is_temporary(&error) => {
-                return Err(KernelError::io(format!("read {path}"), &error));
-            }
+            Err(error) if is_temporary(&error) => return Err(KernelError::io(format!("read {path}"), &error)),
             _ => {}
         }
     }

@@ -3,13 +3,14 @@
 mod arp;
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use model::{KernelError, Mac, Netns};
 use nix::errno::Errno;
 use nix::libc::{self, c_int, sock_filter, sock_fprog, sockaddr_ll, socklen_t};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 
 use crate::Linux;
 
@@ -64,12 +65,10 @@ impl Linux {
 
 impl PacketSocket {
     fn open(link: u32, protocol: c_int) -> io::Result<Self> {
-        let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         // With protocol 0, the socket receives nothing until it is bound to the link.
-        // SAFETY: socket(2) takes only integers, and no pointers.
-        let descriptor = Errno::result(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
-        // SAFETY: the kernel has just created this descriptor, and nothing else uses it.
-        Ok(Self { socket: unsafe { OwnedFd::from_raw_fd(descriptor) }, link: link.cast_signed(), protocol })
+        let socket = socket(AddressFamily::Packet, SockType::Datagram, flags, None)?;
+        Ok(Self { socket, link: link.cast_signed(), protocol })
     }
 
     fn for_arp(link: u32) -> io::Result<Self> {

@@ -15,7 +15,7 @@ use nix::libc::{
     RTPROT_BOOT, RTPROT_KERNEL, RTPROT_UNSPEC,
 };
 
-use crate::rtnetlink::{AF_INET6, family, offset};
+use crate::rtnetlink::{AF_INET6, family, offset, read_table};
 use crate::sockets::Sockets;
 
 /// Length of `struct rtmsg`.
@@ -28,6 +28,10 @@ const RTNH_F_ONLINK: u8 = 4;
 const RTAX_LOCK: u16 = 1;
 const RTAX_MTU: u16 = 2;
 const RTAX_ADVMSS: u16 = 8;
+/// The bit of `RTAX_LOCK` for the MTU.
+pub(crate) const LOCKED_MTU: u32 = 1 << RTAX_MTU;
+/// The label of a route from a router advertisement.
+const RTPROT_RA: u8 = 9;
 
 /// The IPv4 dummy address (RFC 7600).
 const IPV4_DUMMY: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8));
@@ -40,16 +44,8 @@ pub const fn outside_address(family: Family) -> IpAddr {
     if family.is_v6() { FIRST_GLOBAL_IPV6 } else { IPV4_DUMMY }
 }
 
-pub(crate) fn add(batch: &mut Batch, route: &Route) {
-    add_with_locks(batch, route, 0);
-}
-
-pub(crate) fn add_with_locked_mtu(batch: &mut Batch, route: &Route) {
-    add_with_locks(batch, route, 1 << RTAX_MTU);
-}
-
-/// `locks` has a bit for each metric that the kernel must not change.
-fn add_with_locks(batch: &mut Batch, route: &Route, locks: u32) {
+/// Adds a route. `locks` has a bit for each metric that the kernel must not change.
+pub(crate) fn add(batch: &mut Batch, route: &Route, locks: u32) {
     route_message(batch, RTM_NEWROUTE, flags::CREATE, route);
     if let Some(source) = route.source {
         batch.ip(RTA_PREFSRC, source);
@@ -213,13 +209,12 @@ fn parse_lookup(message: &Message<'_>) -> Option<RouteLookup> {
     let (header, attributes) = message.parts(RTM_NEWROUTE, HEADER)?;
     let mut next_hops = next_hops(header, attributes).into_iter();
     let NextHop { link, gateway, .. } = next_hops.next().unwrap_or_default();
-    let metrics = attributes.find(RTA_METRICS).map(Attributes::inside);
     Some(RouteLookup {
         local: header[offset::TYPE] == RTN_LOCAL,
         link,
         gateway,
         others: next_hops.map(|hop| hop.link).collect(),
-        mtu: metrics.and_then(|metrics| metrics.find(RTAX_MTU)).map_or(0, read_u32),
+        mtu: attributes.nested(RTA_METRICS).find(RTAX_MTU).map_or(0, read_u32),
     })
 }
 
@@ -240,6 +235,20 @@ pub(crate) fn list_with_local_table(sockets: &mut Sockets, netns: Netns, link: u
         batch.nonzero_u32(RTA_OIF, link);
     };
     sockets.dump(netns, "list routes", request, |message| parse_routes(message, link))
+}
+
+/// Returns the routes of a host link that the kernel would not create again in another namespace.
+pub(crate) fn list_configured(sockets: &mut Sockets, link: u32) -> Result<Vec<Route>, KernelError> {
+    let parse_configured = |message: &Message<'_>| {
+        let Some((header, _)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
+        if [RTPROT_KERNEL, RTPROT_RA].contains(&header[offset::PROTOCOL]) || header[offset::TABLE] == RT_TABLE_LOCAL {
+            return Vec::new();
+        }
+        let mut routes = parse_routes(message, link);
+        routes.retain(|route| !matches!(route.dst.addr(), IpAddr::V6(dst) if dst.is_unicast_link_local()));
+        routes
+    };
+    sockets.dump(Netns::Host, "list routes", |batch| batch.list(RTM_GETROUTE, &[0; HEADER]), parse_configured)
 }
 
 /// Returns the default routes of the main table, IPv4 first. A route with several next hops is returned once for each
@@ -264,20 +273,20 @@ fn parse_default(message: &Message<'_>) -> Vec<DefaultRoute> {
 
 /// Parses one message of a route dump. Returns a `Route` for each next hop whose output link has the interface index
 /// `index`.
-pub(crate) fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
+fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
     let family = header[offset::FAMILY];
     let prefix_length = header[offset::DST_LEN];
     let scope = header[offset::SCOPE];
     let unspecified = if family == AF_INET6 { IpAddr::from([0u8; 16]) } else { IpAddr::from([0u8; 4]) };
     let dst = attributes.find(RTA_DST).and_then(read_ip).unwrap_or(unspecified);
-    let table = attributes.find(RTA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32);
+    let table = read_table(header, attributes);
     let Ok(dst) = IpNet::new(dst, prefix_length) else { return Vec::new() };
     if header[offset::TYPE] != type_of(index) {
         return Vec::new();
     }
 
-    let metrics = Attributes::inside(attributes.find(RTA_METRICS).unwrap_or_default());
+    let metrics = attributes.nested(RTA_METRICS);
     // For an IPv6 `unreachable` route, the kernel reports `lo` as the link. So use an empty next hop instead of the
     // reported one.
     let next_hops = if index == 0 { vec![NextHop::default()] } else { next_hops(header, attributes) };

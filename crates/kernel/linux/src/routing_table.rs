@@ -3,20 +3,19 @@
 //! `cnm status` and the packet trace use the descriptions to name the cause when packets are diverted or dropped, for
 //! example by a VPN's route.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use model::{Family, KernelError, Netns, Route};
-use netlink::{Attributes, Batch, Message, Refusal, read_ip, read_text, read_u32};
+use netlink::{Batch, Message, Refusal, read_text, read_u32};
 use nix::libc::{
-    EINVAL, EXDEV, RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_IIF, RTA_MARK, RTA_PRIORITY, RTA_SRC, RTA_TABLE,
-    RTM_GETROUTE, RTM_GETRULE, RTM_NEWROUTE, RTM_NEWRULE, RTN_BLACKHOLE, RTN_PROHIBIT, RTN_UNREACHABLE,
+    EINVAL, EXDEV, RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_IIF, RTA_MARK, RTA_PRIORITY, RTA_SRC, RTM_GETROUTE,
+    RTM_GETRULE, RTM_NEWROUTE, RTM_NEWRULE, RTN_BLACKHOLE, RTN_PROHIBIT, RTN_UNREACHABLE,
 };
 
 use crate::route::{HEADER, NextHop, RTM_F_FIB_MATCH, next_hops};
-use crate::rtnetlink::{AF_INET, AF_INET6, family, offset};
-use crate::rule::{FR_ACT_TO_TBL, FRA_FWMARK, FRA_FWMASK, FRA_IIFNAME, FRA_PRIORITY};
+use crate::rtnetlink::{CommonFields, family, offset};
+use crate::rule::{FIB_RULE_INVERT, FR_ACT_TO_TBL, FRA_FWMARK, FRA_FWMASK, FRA_IIFNAME, FRA_PRIORITY};
 use crate::sockets::Sockets;
 use crate::sysctl;
 
@@ -24,8 +23,6 @@ use crate::sysctl;
 const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
 /// Marks an entry of the kernel's route cache, as opposed to a configured route.
 const RTM_F_CLONED: u32 = 0x200;
-/// The flag of a rule with `not`, which applies to the packets that its selectors do not match.
-const FIB_RULE_INVERT: u32 = 2;
 /// The selectors of a rule that are not parsed: `FRA_TUN_ID`, `FRA_OIFNAME`, `FRA_L3MDEV`, `FRA_UID_RANGE`,
 /// `FRA_IP_PROTO`, `FRA_SPORT_RANGE`, `FRA_DPORT_RANGE`, `FRA_DSCP` and `FRA_FLOWLABEL`.
 const OTHER_SELECTORS: [u16; 9] = [12, 17, 19, 20, 22, 23, 24, 25, 26];
@@ -116,31 +113,23 @@ struct Rule {
 }
 
 /// Why the kernel routes a packet nowhere. It is formatted as the subject of a sentence.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 #[expect(missing_docs, reason = "the fields name a sysctl or a link")]
 pub enum RoutingDrop {
     /// No table has a route.
+    #[display("a missing route")]
     MissingRoute,
     /// The described route or policy rule rejects the packet.
     Rejection(String),
     /// The sysctl `rp_filter`.
+    #[display("the sysctl {key}={value}")]
     ReversePath { key: String, value: String },
     /// The packet has an address that must not arrive at the link.
+    #[display("the kernel's check for invalid (martian) addresses on {link}")]
     Martian { link: String },
     /// The sysctl `forwarding` is 0.
+    #[display("the sysctl {key}=0")]
     Forwarding { key: String },
-}
-
-impl fmt::Display for RoutingDrop {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::MissingRoute => f.write_str("a missing route"),
-            Self::Rejection(description) => f.write_str(description),
-            Self::ReversePath { key, value } => write!(f, "the sysctl {key}={value}"),
-            Self::Martian { link } => write!(f, "the kernel's check for invalid (martian) addresses on {link}"),
-            Self::Forwarding { key } => write!(f, "the sysctl {key}=0"),
-        }
-    }
 }
 
 /// The routes and rules of the host.
@@ -248,11 +237,8 @@ impl RoutingTable {
             let of_table = routes.iter().filter(|route| rule.action == FR_ACT_TO_TBL && route.table == rule.table);
             let Some(route) = of_table.max_by_key(|route| route.dst.prefix_len()) else { continue };
             if let Some(action) = reject_type_name(route.kind) {
-                return Ok(Some(describe_route(
-                    &format!("{action} {}", format_destination(route.dst)),
-                    route.table,
-                    &rules,
-                )));
+                let text = format!("{action} {}", format_destination(route.dst));
+                return Ok(Some(describe_route(&text, route.table, &rules)));
             }
         }
         Ok(None)
@@ -307,47 +293,18 @@ const fn reject_type_name(kind: u8) -> Option<&'static str> {
     }
 }
 
-/// The fields that routes and rules have in common.
-struct CommonFields {
-    src: IpNet,
-    dst: IpNet,
-    table: u32,
-}
-
-/// Parses the source, destination and table of a route or a rule; both encode them alike. Returns `None` for families
-/// other than IPv4 and IPv6.
-fn parse_common(header: &[u8], attributes: Attributes<'_>) -> Option<CommonFields> {
-    let unspecified = match header[offset::FAMILY] {
-        AF_INET => IpAddr::from([0u8; 4]),
-        AF_INET6 => IpAddr::from([0u8; 16]),
-        _ => return None,
-    };
-    let net = |kind, length| IpNet::new(attributes.find(kind).and_then(read_ip).unwrap_or(unspecified), length).ok();
-    let table = attributes.find(RTA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32);
-    Some(CommonFields {
-        src: net(RTA_SRC, header[offset::SRC_LEN])?,
-        dst: net(RTA_DST, header[offset::DST_LEN])?,
-        table,
-    })
-}
-
 fn parse_route(message: &Message<'_>) -> Option<ChosenRoute> {
     let (header, attributes) = message.parts(RTM_NEWROUTE, HEADER)?;
-    let CommonFields { dst, table, .. } = parse_common(header, attributes)?;
+    let CommonFields { dst, table, .. } = CommonFields::parse(header, attributes)?;
     let hops = next_hops(header, attributes);
     let gateway = hops.first()?.gateway;
-    Some(ChosenRoute {
-        links: hops.iter().map(|hop| hop.link).collect(),
-        dst,
-        gateway,
-        table,
-        kind: header[offset::TYPE],
-    })
+    let links = hops.iter().map(|hop| hop.link).collect();
+    Some(ChosenRoute { links, dst, gateway, table, kind: header[offset::TYPE] })
 }
 
 fn parse_main_route(message: &Message<'_>) -> Vec<Route> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
-    let Some(CommonFields { dst, table, .. }) = parse_common(header, attributes) else { return Vec::new() };
+    let Some(CommonFields { dst, table, .. }) = CommonFields::parse(header, attributes) else { return Vec::new() };
     // Skip cloned routes: they are entries of the kernel's cache of path MTUs, not configured routes.
     let is_cloned = read_u32(&header[offset::FLAGS..]) & RTM_F_CLONED != 0;
     if is_cloned || table != u32::from(RT_TABLE_MAIN) {
@@ -364,7 +321,7 @@ fn parse_main_route(message: &Message<'_>) -> Vec<Route> {
 
 fn parse_rule(message: &Message<'_>) -> Option<Rule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
-    let CommonFields { src, dst, table } = parse_common(header, attributes)?;
+    let CommonFields { src, dst, table } = CommonFields::parse(header, attributes)?;
     Some(Rule {
         priority: attributes.find(FRA_PRIORITY).map_or(0, read_u32),
         src,

@@ -7,15 +7,13 @@
 //! - A `SourceRule` is in the sandbox. It matches one source address, as in `ip rule add from 10.1.2.3 lookup 100`.
 //! - A `PolicyRule` is any other rule that selects a table.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-
 use ipnet::IpNet;
 use model::{Family, KernelError, Netns, PolicyRule, RoutingRule, RuleAction, SourceRule};
 use netlink::{Batch, Message, flags, read_ip, read_text, read_u32};
 use nix::errno::Errno;
 use nix::libc::{RTM_DELRULE, RTM_GETRULE, RTM_NEWRULE, RTPROT_KERNEL};
 
-use crate::rtnetlink::{AF_INET, AF_INET6, family, offset};
+use crate::rtnetlink::{AF_INET, AF_INET6, CommonFields, family, offset, read_table};
 use crate::sockets::Sockets;
 
 /// Length of `struct fib_rule_hdr`.
@@ -33,25 +31,45 @@ const FRA_PROTOCOL: u16 = 21;
 const FRA_SPORT_RANGE: u16 = 23;
 pub(crate) const FR_ACT_TO_TBL: u8 = 1;
 const FR_ACT_PROHIBIT: u8 = 8;
-/// The offset of the field `tos` in the header.
-const TOS: usize = 3;
-const FIB_RULE_INVERT: u32 = 2;
+/// The flag of a rule with `not`, which applies to the packets that its selectors do not match.
+pub(crate) const FIB_RULE_INVERT: u32 = 2;
 
-/// Adds a rule. The kernel refuses it with `EEXIST` if an identical rule exists.
-pub(crate) fn add(batch: &mut Batch, rule: &RoutingRule) {
-    rule_message(batch, RTM_NEWRULE, flags::CREATE | flags::EXCL, rule);
+/// What a message does with a rule.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operation {
+    /// Adds the rule. The kernel refuses it with `EEXIST` if an identical rule exists.
+    Add,
+    Delete,
 }
 
-pub(crate) fn delete(batch: &mut Batch, rule: &RoutingRule) {
-    rule_message(batch, RTM_DELRULE, 0, rule);
+impl Operation {
+    fn begin(self, batch: &mut Batch, header: &[u8]) {
+        match self {
+            Self::Add => batch.message(RTM_NEWRULE, flags::ACK | flags::CREATE | flags::EXCL, header),
+            Self::Delete => batch.message(RTM_DELRULE, flags::ACK, header),
+        };
+    }
 }
 
-fn rule_message(batch: &mut Batch, kind: u16, flags: u16, rule: &RoutingRule) {
+/// Lists the IPv4 and IPv6 rules that `parse` accepts.
+fn dump<T: PartialEq>(
+    sockets: &mut Sockets,
+    netns: Netns,
+    parse: fn(&Message<'_>) -> Option<T>,
+) -> Result<Vec<T>, KernelError> {
+    match sockets.dump(netns, "list routing rules", |batch| batch.list(RTM_GETRULE, &[0; HEADER]), parse) {
+        // The kernel was built without policy routing.
+        Err(error) if error.errno == Errno::EOPNOTSUPP as i32 => Ok(Vec::new()),
+        other => other,
+    }
+}
+
+pub(crate) fn write(batch: &mut Batch, operation: Operation, rule: &RoutingRule) {
     let mut header = [0; HEADER];
     header[offset::FAMILY] = family(rule.dst.addr());
     header[offset::DST_LEN] = rule.dst.prefix_len();
     header[offset::ACTION] = if matches!(rule.action, RuleAction::Prohibit) { FR_ACT_PROHIBIT } else { FR_ACT_TO_TBL };
-    batch.message(kind, flags::ACK | flags, &header);
+    operation.begin(batch, &header);
     if rule.dst.prefix_len() > 0 {
         batch.ip(FRA_DST, rule.dst.addr());
     }
@@ -74,11 +92,7 @@ fn rule_message(batch: &mut Batch, kind: u16, flags: u16, rule: &RoutingRule) {
 /// Returns the host's IPv4 and IPv6 routing rules that are labelled `proto kernel`. These include the kernel's default
 /// rules, and the rules that cnm's plugins have added.
 pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<RoutingRule>, KernelError> {
-    match sockets.dump(Netns::Host, "list routing rules", |batch| batch.list(RTM_GETRULE, &[0; HEADER]), parse) {
-        // The kernel was built without policy routing.
-        Err(error) if error.errno == Errno::EOPNOTSUPP as i32 => Ok(Vec::new()),
-        other => other,
-    }
+    dump(sockets, Netns::Host, parse)
 }
 
 /// Parses an `RTM_NEWRULE` message that describes one of cnm's rules or one of the kernel's default rules.
@@ -86,74 +100,54 @@ pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<RoutingRule>, KernelErro
 /// A rule without the label `proto kernel` belongs to another program, and yields `None`.
 pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
-    let unspecified = match header[offset::FAMILY] {
-        AF_INET => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        AF_INET6 => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-        _ => return None,
-    };
+    let CommonFields { dst, table, .. } = CommonFields::parse(header, attributes)?;
     if attributes.find(FRA_PROTOCOL)? != [RTPROT_KERNEL] {
         return None;
     }
     let action = match header[offset::ACTION] {
-        FR_ACT_TO_TBL => {
-            RuleAction::Lookup(attributes.find(FRA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32))
-        }
+        FR_ACT_TO_TBL => RuleAction::Lookup(table),
         FR_ACT_PROHIBIT => RuleAction::Prohibit,
         _ => return None,
     };
     Some(RoutingRule {
         priority: attributes.find(FRA_PRIORITY).map_or(0, read_u32),
         iif: attributes.find(FRA_IIFNAME).map(read_text).unwrap_or_default(),
-        dst: IpNet::new(attributes.find(FRA_DST).and_then(read_ip).unwrap_or(unspecified), header[offset::DST_LEN])
-            .ok()?,
+        dst,
         action,
         network: attributes.find(FRA_FWMARK).map_or(0, read_u32),
     })
 }
 
-/// Adds a rule for packets from one address. The kernel chooses a priority that puts it before the rule for the table
-/// `main`.
-pub(crate) fn add_for_source(batch: &mut Batch, rule: &SourceRule) {
-    source_message(batch, RTM_NEWRULE, flags::CREATE | flags::EXCL, rule);
-    // Label the rule as `proto kernel`. Otherwise a systemd-networkd in the container deletes it as a foreign rule.
-    batch.u8(FRA_PROTOCOL, RTPROT_KERNEL);
-}
-
-pub(crate) fn delete_for_source(batch: &mut Batch, rule: &SourceRule) {
-    source_message(batch, RTM_DELRULE, 0, rule);
-}
-
-fn source_message(batch: &mut Batch, kind: u16, flags: u16, rule: &SourceRule) {
+/// Adds or deletes a rule for packets from one address. The kernel chooses a priority that puts a new rule before the
+/// rule for the table `main`.
+pub(crate) fn write_for_source(batch: &mut Batch, operation: Operation, rule: &SourceRule) {
     let mut header = [0; HEADER];
     header[offset::FAMILY] = family(rule.source);
     header[offset::SRC_LEN] = IpNet::from(rule.source).prefix_len();
     header[offset::ACTION] = FR_ACT_TO_TBL;
-    batch.message(kind, flags::ACK | flags, &header);
+    operation.begin(batch, &header);
     batch.ip(FRA_SRC, rule.source);
     if let Some((first, last)) = rule.ports {
         batch.attribute(FRA_SPORT_RANGE, [first.to_ne_bytes(), last.to_ne_bytes()].as_flattened());
     }
-    if rule.skipped_marks != 0 {
-        batch.u32(FRA_FWMASK, rule.skipped_marks);
-    }
+    batch.nonzero_u32(FRA_FWMASK, rule.skipped_marks);
     batch.u32(FRA_TABLE, rule.table);
+    if operation == Operation::Add {
+        // Label the rule as `proto kernel`. Otherwise a systemd-networkd in the container deletes it as a foreign rule.
+        batch.u8(FRA_PROTOCOL, RTPROT_KERNEL);
+    }
 }
 
 /// Lists the sandbox's IPv4 and IPv6 rules of the form `from ADDRESS lookup TABLE`, whichever program has added them.
 /// Omits rules that match a whole source subnet, or only a certain mark.
 pub(crate) fn list_for_sources(sockets: &mut Sockets) -> Result<Vec<SourceRule>, KernelError> {
-    let request = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
-    match sockets.dump(Netns::Sandbox, "list routing rules", request, parse_for_source) {
-        // The kernel was built without policy routing.
-        Err(error) if error.errno == Errno::EOPNOTSUPP as i32 => Ok(Vec::new()),
-        other => other,
-    }
+    dump(sockets, Netns::Sandbox, parse_for_source)
 }
 
 fn parse_for_source(message: &Message<'_>) -> Option<SourceRule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
     let source = attributes.find(FRA_SRC).and_then(read_ip)?;
-    let table = attributes.find(FRA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32);
+    let table = read_table(header, attributes);
     let is_single =
         header[offset::SRC_LEN] == IpNet::from(source).prefix_len() && header[offset::ACTION] == FR_ACT_TO_TBL;
     let ports = attributes
@@ -164,21 +158,13 @@ fn parse_for_source(message: &Message<'_>) -> Option<SourceRule> {
     (is_single && attributes.find(FRA_FWMARK).is_none()).then_some(SourceRule { source, ports, skipped_marks, table })
 }
 
-pub(crate) fn add_policy(batch: &mut Batch, rule: &PolicyRule) {
-    policy_message(batch, RTM_NEWRULE, flags::CREATE | flags::EXCL, rule);
-}
-
-pub(crate) fn delete_policy(batch: &mut Batch, rule: &PolicyRule) {
-    policy_message(batch, RTM_DELRULE, 0, rule);
-}
-
-fn policy_message(batch: &mut Batch, kind: u16, flags: u16, rule: &PolicyRule) {
+pub(crate) fn write_policy(batch: &mut Batch, operation: Operation, rule: &PolicyRule) {
     let mut header = [0; HEADER];
     header[offset::FAMILY] = if rule.family.is_v6() { AF_INET6 } else { AF_INET };
     header[offset::SRC_LEN] = rule.source.map_or(0, |source| source.prefix_len());
     header[offset::DST_LEN] = rule.destination.map_or(0, |destination| destination.prefix_len());
     header[offset::ACTION] = FR_ACT_TO_TBL;
-    batch.message(kind, flags::ACK | flags, &header);
+    operation.begin(batch, &header);
     for (attribute, subnet) in [(FRA_SRC, rule.source), (FRA_DST, rule.destination)] {
         if let Some(subnet) = subnet {
             batch.ip(attribute, subnet.addr());
@@ -195,11 +181,7 @@ fn policy_message(batch: &mut Batch, kind: u16, flags: u16, rule: &PolicyRule) {
 
 /// Lists the IPv4 and IPv6 rules that select a table, whichever program has added them.
 pub(crate) fn list_policies(sockets: &mut Sockets, netns: Netns) -> Result<Vec<PolicyRule>, KernelError> {
-    match sockets.dump(netns, "list routing rules", |batch| batch.list(RTM_GETRULE, &[0; HEADER]), parse_policy) {
-        // The kernel was built without policy routing.
-        Err(error) if error.errno == Errno::EOPNOTSUPP as i32 => Ok(Vec::new()),
-        other => other,
-    }
+    dump(sockets, netns, parse_policy)
 }
 
 fn parse_policy(message: &Message<'_>) -> Option<PolicyRule> {
@@ -217,8 +199,8 @@ fn parse_policy(message: &Message<'_>) -> Option<PolicyRule> {
         destination: subnet(FRA_DST, offset::DST_LEN),
         oif: attributes.find(FRA_OIFNAME).map(read_text).unwrap_or_default(),
         mark: attributes.find(FRA_FWMARK).map_or(0, read_u32),
-        has_other_selectors: header[TOS] != 0 || read_u32(&header[offset::FLAGS..]) & FIB_RULE_INVERT != 0,
-        table: attributes.find(FRA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32),
+        has_other_selectors: header[offset::TOS] != 0 || read_u32(&header[offset::FLAGS..]) & FIB_RULE_INVERT != 0,
+        table: read_table(header, attributes),
         protocol: attributes.find(FRA_PROTOCOL).and_then(<[u8]>::first).copied().unwrap_or(0),
     };
     rule.has_other_selectors |= attributes.any(|(attribute, value)| match attribute {

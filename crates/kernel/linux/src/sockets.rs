@@ -2,12 +2,13 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::time::Duration;
 
 use model::{KernelError, Netns};
 use netlink::{Batch, Message, Netlink, Refusal, refused};
 use nix::errno::Errno;
+use nix::libc::{self, c_int};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::netns::{self, Sandbox, SandboxNetns};
@@ -66,15 +67,13 @@ impl Sockets {
     }
 
     pub(crate) fn socket(&mut self, netns: Netns) -> Result<&mut Netlink, KernelError> {
-        match netns {
-            Netns::Host => Ok(&mut self.host),
-            Netns::Sandbox => match &mut self.sandbox {
-                Some(socket) => Ok(socket),
-                unopened => {
-                    let sandbox = self.sandbox_netns.as_ref().ok_or_else(no_sandbox)?;
-                    Ok(unopened.insert(sandbox.enter(open_rtnetlink)??))
-                }
-            },
+        match (netns, &mut self.sandbox) {
+            (Netns::Host, _) => Ok(&mut self.host),
+            (Netns::Sandbox, Some(socket)) => Ok(socket),
+            (Netns::Sandbox, unopened) => {
+                let sandbox = self.sandbox_netns.as_ref().ok_or_else(no_sandbox)?;
+                Ok(unopened.insert(sandbox.enter(open_rtnetlink)??))
+            }
         }
     }
 
@@ -108,6 +107,16 @@ impl Sockets {
         requests(&mut batch);
         let replies = socket.exchange(&batch, |_| {}).map_err(|error| KernelError::io(what, &error))?;
         Ok(replies.into_iter().next_back().unwrap_or(Ok(())))
+    }
+
+    /// Like [`Sockets::send`], but the kernel's refusal is an error.
+    pub(crate) fn change(
+        &mut self,
+        netns: Netns,
+        what: &str,
+        requests: impl FnOnce(&mut Batch),
+    ) -> Result<(), KernelError> {
+        self.send(netns, what, requests)?.map_err(|refusal| refused(what, refusal))
     }
 
     /// Requests one kernel object, such as a link. Returns `None` if the kernel answers with one of the errors in
@@ -157,6 +166,15 @@ pub(crate) fn wait_readable(socket: &Netlink, timeout: Duration) -> io::Result<(
         Ok(_) | Err(Errno::EINTR) => Ok(()),
         Err(errno) => Err(errno.into()),
     }
+}
+
+/// Sets a socket option for which the crate `nix` has no type.
+pub(crate) fn set_option(socket: &impl AsRawFd, level: c_int, option: c_int, value: &c_int) -> io::Result<()> {
+    let length = size_of_val(value) as libc::socklen_t;
+    // SAFETY: the pointer and the length describe `value`, which outlives the call.
+    let result =
+        unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, std::ptr::from_ref(value).cast(), length) };
+    Ok(Errno::result(result).map(drop)?)
 }
 
 /// Returns the error for a request that needs a sandbox when no sandbox was opened.

@@ -32,14 +32,6 @@ fn write_then_link(directory: &Path, path: &Path, text: &str) -> io::Result<()> 
     Ok(linkat(nix::fcntl::AT_FDCWD, nameless.as_str(), nix::fcntl::AT_FDCWD, path, AtFlags::AT_SYMLINK_FOLLOW)?)
 }
 
-/// Writes a file under a temporary name, and renames it to `path`.
-///
-/// This is the fallback for two cases in which `write_then_link` fails: the file system does not support `O_TMPFILE`,
-/// or `path` already exists (linkat(2) cannot replace a file).
-fn write_then_rename(directory: &Path, name: &str, path: &Path, text: &str) -> io::Result<()> {
-    file::replace(path, &temporary_path(directory, name), text.as_bytes(), Access::Private, Durability::Volatile)
-}
-
 /// Atomically creates or replaces the file `name` in `directory`. Creates the directory if it is missing.
 fn write_file(directory: &Path, name: &str, text: &str) -> io::Result<()> {
     let path = directory.join(name);
@@ -48,12 +40,12 @@ fn write_file(directory: &Path, name: &str, text: &str) -> io::Result<()> {
             file::create_directory(directory, Access::Private, Durability::Volatile)?;
         }
         // Try again, because the directory may have been missing.
-        write_then_link(directory, &path, text).or_else(|_| write_then_rename(directory, name, &path, text))
+        write_then_link(directory, &path, text).or_else(|_| {
+            // The file system does not support `O_TMPFILE`, or `path` exists: linkat(2) cannot replace a file.
+            let temporary = temporary_path(directory, name);
+            file::replace(&path, &temporary, text.as_bytes(), Access::Private, Durability::Volatile)
+        })
     })
-}
-
-fn is_missing(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
 impl StateFiles for HostStateFiles {
@@ -62,7 +54,7 @@ impl StateFiles for HostStateFiles {
         // returns the user's own directory, `/run/cni.rootless`.
         match fs::read(run_path(directory).join(name)) {
             Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-            Err(error) if is_missing(&error) => Ok(None),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
             Err(error) => Err(KernelError::io(format!("read {directory}/{name}"), &error)),
         }
     }

@@ -85,6 +85,16 @@ impl<'a> Attributes<'a> {
     pub fn find(mut self, kind: u16) -> Option<&'a [u8]> {
         self.find_map(|(attribute, value)| (attribute == kind).then_some(value))
     }
+
+    /// Returns the attributes inside the nested attribute of this type. There are none if that attribute is missing.
+    pub fn nested(self, kind: u16) -> Self {
+        Self::inside(self.find(kind).unwrap_or_default())
+    }
+
+    /// Whether the attribute of this type is the byte 1, as the kernel reports an enabled option.
+    pub fn is_enabled(self, kind: u16) -> bool {
+        self.find(kind).is_some_and(|value| value == [1])
+    }
 }
 
 impl<'a> Iterator for Attributes<'a> {
@@ -144,23 +154,19 @@ pub fn acknowledgement(message: &Message<'_>) -> Option<Result<(), Refusal>> {
         _ if message.flags & flags::CAPPED != 0 => ERRNO_LENGTH + HEADER_LENGTH,
         _ => ERRNO_LENGTH + aligned(request_length),
     };
-    let text = match message.payload.get(attributes_offset..) {
-        Some(bytes) if message.flags & flags::ACK_TLVS != 0 => {
-            Attributes::inside(bytes).find(NLMSGERR_ATTR_MSG).map(read_text)
-        }
-        _ => None,
-    };
-    Some(Err(Refusal { errno, message: text.unwrap_or_default() }))
+    let has_attributes = message.flags & flags::ACK_TLVS != 0;
+    let text = if has_attributes { message.attributes(attributes_offset).find(NLMSGERR_ATTR_MSG) } else { None };
+    Some(Err(Refusal { errno, message: text.map(read_text).unwrap_or_default() }))
 }
 
 /// Reads a 32-bit value in host byte order. Returns 0 if `value` is too short.
 pub fn read_u32(value: &[u8]) -> u32 {
-    value.get(..4).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_ne_bytes)
+    value.first_chunk().copied().map_or(0, u32::from_ne_bytes)
 }
 
 /// Reads a 16-bit value in host byte order. Returns 0 if `value` is too short.
 pub fn read_u16(value: &[u8]) -> u16 {
-    value.get(..2).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes)
+    value.first_chunk().copied().map_or(0, u16::from_ne_bytes)
 }
 
 /// Reads a string up to its first NUL.

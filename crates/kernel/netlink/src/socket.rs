@@ -63,9 +63,14 @@ impl Netlink {
 
     /// Joins a multicast group. Read the group's events with [`Netlink::receive_now`].
     pub fn join(&mut self, group: u32) -> io::Result<()> {
+        self.join_all(&[group])
+    }
+
+    /// Like [`Netlink::join`], for several groups.
+    pub fn join_all(&mut self, groups: &[u32]) -> io::Result<()> {
         // Only a bound socket receives events. With port id 0, the kernel chooses the id.
         self.socket.bind(&SocketAddr::new(0, 0))?;
-        self.socket.add_membership(group)
+        groups.iter().try_for_each(|group| self.socket.add_membership(*group))
     }
 
     /// The socket, for poll(2).
@@ -213,8 +218,7 @@ impl Netlink {
             self.receive(|message| {
                 if message.sequence == batch.first_sequence && reply.is_none() {
                     reply = Some(match acknowledgement(&message) {
-                        Some(Err(refusal)) => Err(refusal),
-                        Some(Ok(())) => Ok(None),
+                        Some(outcome) => outcome.map(|()| None),
                         None => Ok(read(&message)),
                     });
                 }

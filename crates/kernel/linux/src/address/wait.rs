@@ -40,9 +40,8 @@ pub(crate) fn wait_for(
 
     let failed = |error: io::Error| KernelError::io(format!("wait for the address {ip} {netns}"), &error);
     let mut events = sockets.run_in(netns, open_rtnetlink)??;
-    events.join(RTNLGRP_IPV6_ROUTE).map_err(failed)?;
-    // This group reports the end of a detection that has found a duplicate.
-    events.socket().add_membership(RTNLGRP_IPV6_IFADDR).map_err(failed)?;
+    // The second group reports the end of a detection that has found a duplicate.
+    events.join_all(&[RTNLGRP_IPV6_ROUTE, RTNLGRP_IPV6_IFADDR]).map_err(failed)?;
 
     let deadline = Instant::now() + TIMEOUT;
     loop {

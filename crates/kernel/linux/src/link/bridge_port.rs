@@ -11,7 +11,7 @@ use super::message::{
     IFLA_BRPORT_BCAST_FLOOD, IFLA_BRPORT_ISOLATED, IFLA_BRPORT_LEARNING, IFLA_BRPORT_MCAST_FLOOD, IFLA_BRPORT_MODE,
     IFLA_BRPORT_NEIGH_SUPPRESS, IFLA_BRPORT_UNICAST_FLOOD, header,
 };
-use crate::rtnetlink::AF_BRIDGE;
+use crate::rtnetlink::{AF_BRIDGE, link_header};
 use crate::sockets::Sockets;
 
 const RTM_NEWVLAN: u16 = 112;
@@ -27,6 +27,8 @@ const BRIDGE_VLAN_INFO_UNTAGGED: u16 = 1 << 2;
 const BRIDGE_VLAN_INFO_RANGE_BEGIN: u16 = 1 << 3;
 const BRIDGE_VLAN_INFO_RANGE_END: u16 = 1 << 4;
 
+/// Length of `struct br_port_msg`.
+const PORT_HEADER: usize = 8;
 /// The attribute that holds a `struct br_mdb_entry`, which begins with the port's index.
 const MDBA_SET_ENTRY: u16 = 1;
 /// Length of `struct br_mdb_entry`.
@@ -65,13 +67,10 @@ pub(crate) fn disable(batch: &mut Batch, index: u32) {
 
 /// Deletes the entries of the port `index` from the multicast database of `bridge`.
 pub(crate) fn flush_mdb(batch: &mut Batch, bridge: u32, index: u32) {
-    // `struct br_port_msg`: the family, padding, and the bridge's index.
-    let mut header = [AF_BRIDGE, 0, 0, 0, 0, 0, 0, 0];
-    header[4..].copy_from_slice(&bridge.to_ne_bytes());
     let mut entry = [0; MDB_ENTRY];
     entry[..4].copy_from_slice(&index.to_ne_bytes());
 
-    batch.message(RTM_DELMDB, flags::ACK | flags::BULK, &header);
+    batch.message(RTM_DELMDB, flags::ACK | flags::BULK, &link_header::<PORT_HEADER>(AF_BRIDGE, bridge));
     batch.attribute(MDBA_SET_ENTRY, &entry);
 }
 
@@ -89,30 +88,20 @@ pub(crate) fn delete_vlans(batch: &mut Batch, index: u32, range: VlanRange) {
 fn vlan_message(batch: &mut Batch, kind: u16, index: u32, range: VlanRange, vlan_flags: u16) {
     batch.message(kind, flags::ACK, &header(AF_BRIDGE, index, 0, 0));
     // Encodes a `struct bridge_vlan_info`: the flags, then the VLAN id.
-    let info = |range_flag: u16, id: u16| {
-        let mut bytes = [0; 4];
-        bytes[..2].copy_from_slice(&(range_flag | vlan_flags).to_ne_bytes());
-        bytes[2..].copy_from_slice(&id.to_ne_bytes());
-        bytes
-    };
+    let info = |range_flag: u16, id: u16| [range_flag | vlan_flags, id].map(u16::to_ne_bytes);
     batch.nest(IFLA_AF_SPEC, |spec| {
         if range.first == range.last {
-            spec.attribute(IFLA_BRIDGE_VLAN_INFO, &info(0, range.first));
+            spec.attribute(IFLA_BRIDGE_VLAN_INFO, info(0, range.first).as_flattened());
         } else {
-            spec.attribute(IFLA_BRIDGE_VLAN_INFO, &info(BRIDGE_VLAN_INFO_RANGE_BEGIN, range.first));
-            spec.attribute(IFLA_BRIDGE_VLAN_INFO, &info(BRIDGE_VLAN_INFO_RANGE_END, range.last));
+            spec.attribute(IFLA_BRIDGE_VLAN_INFO, info(BRIDGE_VLAN_INFO_RANGE_BEGIN, range.first).as_flattened());
+            spec.attribute(IFLA_BRIDGE_VLAN_INFO, info(BRIDGE_VLAN_INFO_RANGE_END, range.last).as_flattened());
         }
     });
 }
 
 /// Returns the VLANs of a bridge port. Needs kernel 5.6.
 pub(crate) fn list_vlans(sockets: &mut Sockets, netns: Netns, port: u32) -> Result<Vec<PortVlan>, KernelError> {
-    let request = |batch: &mut Batch| {
-        let mut header = [0; VLAN_HEADER];
-        header[0] = AF_BRIDGE;
-        header[4..].copy_from_slice(&port.to_ne_bytes());
-        batch.list(RTM_GETVLAN, &header);
-    };
+    let request = |batch: &mut Batch| batch.list(RTM_GETVLAN, &link_header::<VLAN_HEADER>(AF_BRIDGE, port));
     sockets.dump(netns, "list the VLANs of a bridge port", request, |message| parse_vlans(message, port))
 }
 

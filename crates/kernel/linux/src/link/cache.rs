@@ -45,22 +45,19 @@ pub(super) struct LinkCache {
 
 /// Tries to enable the cache for the calling thread's network namespace. Without privileges, the cache stays off.
 pub(crate) fn enable() {
-    *lock() = subscribe()
-        .map(|notifications| LinkCache {
-            notifications,
-            host: None,
-            changed: BTreeSet::new(),
-            netns_ids: None,
-            other_netns_links: HashMap::new(),
-        })
-        .ok();
+    *lock() = subscribe().ok().map(|notifications| LinkCache {
+        notifications,
+        host: None,
+        changed: BTreeSet::new(),
+        netns_ids: None,
+        other_netns_links: HashMap::new(),
+    });
 }
 
 /// Opens a socket that receives the changes of links and netns IDs from all network namespaces.
 fn subscribe() -> io::Result<Netlink> {
     let mut socket = Netlink::open(netlink::ROUTE)?;
-    socket.join(RTNLGRP_LINK)?;
-    socket.socket().add_membership(RTNLGRP_NSID)?;
+    socket.join_all(&[RTNLGRP_LINK, RTNLGRP_NSID])?;
     socket.socket().set_listen_all_namespaces(true)?;
     Ok(socket)
 }

@@ -8,7 +8,7 @@
 //!   host, so the link may have to be created under a temporary name.
 
 use model::{CreatedLink, KernelError, Link, LinkKind, LinkName, LinkSpec, Netns, Tap};
-use netlink::{Batch, Message, Refusal, refused};
+use netlink::{Batch, Message, refused};
 use nix::errno::Errno;
 use system::trace::Trace;
 
@@ -50,9 +50,8 @@ impl Creation<'_> {
             self.create_in_sandbox(sockets, references)
         } else {
             if let (Netns::Sandbox, Some(sandbox)) = (requested_in, sandbox) {
-                // Give the sandbox a netns ID, which GC needs to find the link from the host. Ignore the kernel's
-                // refusal: it means that the sandbox already has an ID.
-                let _ = sockets.send(Netns::Host, &self.what, |batch| netns_id::assign(batch, sandbox))?;
+                // Give the sandbox a netns ID, which GC needs to find the link from the host.
+                netns_id::ensure(sockets, sandbox, &self.what)?;
             }
             match &spec.kind {
                 LinkKind::Tap(tap) => self.create_tap(sockets, tap, references),
@@ -116,7 +115,7 @@ impl Creation<'_> {
         };
         let replies = socket.exchange(&batch, read_echo).map_err(|error| KernelError::io(&*self.what, &error))?;
         if let Some(Err(refusal)) = replies.into_iter().next() {
-            return Err(self.refused(refusal));
+            return Err(refused(&self.what, refusal));
         }
 
         match created {
@@ -136,7 +135,7 @@ impl Creation<'_> {
 
         let index = self.look_up(sockets, *netns, name)?.index;
         let settings = |batch: &mut Batch| message::configure(batch, index, self.spec, references);
-        sockets.send(*netns, &self.what, settings)?.map_err(|refusal| self.refused(refusal))?;
+        sockets.change(*netns, &self.what, settings)?;
 
         device.keep().map_err(failed)?;
         self.look_up(sockets, *netns, name)
@@ -145,29 +144,24 @@ impl Creation<'_> {
     /// Creates the link in the sandbox, on top of a parent interface that is on the host, as for a macvlan.
     fn create_in_sandbox(&self, sockets: &mut Sockets, references: References) -> Result<CreatedLink, KernelError> {
         let name = &self.spec.name;
-        match self.request_in_sandbox(sockets, name, references)? {
-            Ok(()) => self.look_up(sockets, Netns::Sandbox, name),
-            Err(refusal) if refusal.errno == Errno::EEXIST as i32 => match &self.spec.temporary_name {
-                // Kernels before 6.15 also return EEXIST if only the host has a link with this name.
-                Some(temporary) if get(sockets, Netns::Host, &LinkName::Name(name.clone()))?.is_some() => {
-                    self.create_then_rename(sockets, temporary, references)
-                }
-                Some(_) | None => Err(self.refused(refusal)),
-            },
-            Err(refusal) => Err(self.refused(refusal)),
+        let Err(error) = self.request_in_sandbox(sockets, name, references) else {
+            return self.look_up(sockets, Netns::Sandbox, name);
+        };
+        // Kernels before 6.15 also return EEXIST if only the host has a link with this name.
+        if error.errno == Errno::EEXIST as i32
+            && let Some(temporary) = &self.spec.temporary_name
+            && get(sockets, Netns::Host, &LinkName::Name(name.clone()))?.is_some()
+        {
+            return self.create_then_rename(sockets, temporary, references);
         }
+        Err(error)
     }
 
-    /// Asks the kernel to create the link `name` in the sandbox. The inner error is the kernel's refusal.
+    /// Asks the kernel to create the link `name` in the sandbox.
     ///
     /// Also gives the sandbox a netns ID, which GC needs to find the link from the host.
-    fn request_in_sandbox(
-        &self,
-        sockets: &mut Sockets,
-        name: &str,
-        references: References,
-    ) -> Result<Result<(), Refusal>, KernelError> {
-        sockets.send(Netns::Host, &self.what, |batch| {
+    fn request_in_sandbox(&self, sockets: &mut Sockets, name: &str, references: References) -> Result<(), KernelError> {
+        sockets.change(Netns::Host, &self.what, |batch| {
             if let Some(sandbox) = references.sandbox {
                 netns_id::assign(batch, sandbox);
             }
@@ -183,13 +177,13 @@ impl Creation<'_> {
         temporary: &str,
         references: References,
     ) -> Result<CreatedLink, KernelError> {
-        self.request_in_sandbox(sockets, temporary, references)?.map_err(|refusal| self.refused(refusal))?;
+        self.request_in_sandbox(sockets, temporary, references)?;
         let created = self.look_up(sockets, Netns::Sandbox, temporary)?;
 
         let rename = |batch: &mut Batch| message::rename(batch, created.index, &self.spec.name);
         let Err(refusal) = sockets.send(Netns::Sandbox, &self.what, rename)? else { return Ok(created) };
         let _ = sockets.send(Netns::Sandbox, &self.what, |batch| _ = message::delete(batch, created.index))?;
-        Err(self.refused(refusal))
+        Err(refused(&self.what, refusal))
     }
 
     fn look_up(&self, sockets: &mut Sockets, netns: Netns, name: &str) -> Result<CreatedLink, KernelError> {
@@ -201,10 +195,6 @@ impl Creation<'_> {
 
     fn error(&self, errno: Errno, message: impl Into<String>) -> KernelError {
         KernelError::new(&*self.what, errno as i32, message)
-    }
-
-    fn refused(&self, refusal: Refusal) -> KernelError {
-        refused(self.what.clone(), refusal)
     }
 }
 

@@ -48,8 +48,9 @@ fn delete_in_child(socket: &mut Netlink, index: u32) -> io::Result<Option<Result
         let has_child_exited = polled[1].any().unwrap_or(true);
 
         let mut reply = None;
-        while reply.is_none() {
-            let has_received = socket.receive_now(|message| {
+        let mut has_received = true;
+        while has_received && reply.is_none() {
+            has_received = socket.receive_now(|message| {
                 if message.sequence == sequence {
                     // Because of `NLM_F_ECHO`, the kernel replies with a notification about the deleted link. So a
                     // reply that is neither an ACK nor an error is this notification, and means success.
@@ -57,9 +58,6 @@ fn delete_in_child(socket: &mut Netlink, index: u32) -> io::Result<Option<Result
                 }
                 reply.is_none()
             })?;
-            if !has_received {
-                break;
-            }
         }
         if reply.is_some() || has_child_exited {
             return Ok(reply);

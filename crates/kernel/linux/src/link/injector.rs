@@ -10,16 +10,16 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 
 use model::{KernelError, Link, LinkName, Mac, Netns, QdiscChange, Tap};
-use netlink::{Batch, Message, flags, refused};
+use netlink::{Message, flags};
 use nix::libc::{self, IFLA_IFNAME, RTM_NEWLINK, RTM_SETLINK};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, bind, socket};
 
 use super::list::get;
-use super::message::{VETH_INFO_PEER, header, parse};
+use super::message::{VETH_INFO_PEER, delete, header, link_info, parse};
 use super::tap::OpenTap;
 use crate::rtnetlink::AF_INET6;
-use crate::sockets::Sockets;
+use crate::sockets::{Sockets, set_option};
 use crate::tc;
 
 /// The beginning of the temporary link's name. A random number follows.
@@ -53,7 +53,7 @@ impl Injector {
         };
 
         let index = bring_up(&mut sockets, &name)?;
-        send(&mut sockets, |batch| tc::encode(batch, index, &QdiscChange::CreateIngress))?;
+        sockets.change(Netns::Host, OPERATION, |batch| tc::encode(batch, index, &QdiscChange::CreateIngress))?;
         Ok(Self { sockets, file, index, target: 0, priority: u16::MAX })
     }
 
@@ -72,7 +72,9 @@ impl Injector {
     pub fn inject_frame(&mut self, link: &Link, frame: &[u8]) -> Result<(), KernelError> {
         if self.target != link.index {
             self.priority -= 1;
-            send(&mut self.sockets, |batch| tc::redirect_to_ingress(batch, self.index, self.priority, link.index))?;
+            self.sockets.change(Netns::Host, OPERATION, |batch| {
+                tc::redirect_to_ingress(batch, self.index, self.priority, link.index)
+            })?;
             self.target = link.index;
         }
         self.file.write_all(frame).map_err(|error| KernelError::io(OPERATION, &error))
@@ -91,9 +93,7 @@ impl Drop for Injector {
     fn drop(&mut self) {
         // Closing `self.file` deletes the temporary link, but if that link is a veth, it disappears only after a delay.
         // So delete the link explicitly. Ignore errors, because the file is closed afterwards anyway.
-        let _ = send(&mut self.sockets, |batch| {
-            super::message::delete(batch, self.index);
-        });
+        let _ = self.sockets.change(Netns::Host, OPERATION, |batch| _ = delete(batch, self.index));
     }
 }
 
@@ -114,31 +114,24 @@ fn create_veth(netns: File, name: String) -> Result<File, KernelError> {
     let thread = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET).map_err(|errno| KernelError::io(OPERATION, &errno.into()))?;
         let mut sockets = Sockets::open(None)?;
-        send(&mut sockets, |batch| {
+        sockets.change(Netns::Host, OPERATION, |batch| {
             batch.message(RTM_NEWLINK, flags::ACK | flags::CREATE, &header(0, 0, 0, 0));
             batch.text(IFLA_IFNAME, &name);
             batch.u32(libc::IFLA_MTU, MAX_MTU);
-            batch.nest(libc::IFLA_LINKINFO, |info| {
-                info.text(libc::IFLA_INFO_KIND, "veth");
-                info.nest(libc::IFLA_INFO_DATA, |data| {
-                    data.nest(VETH_INFO_PEER, |peer| {
-                        peer.raw(&header(0, 0, 0, 0));
-                        peer.text(IFLA_IFNAME, &name);
-                        peer.u32(libc::IFLA_MTU, MAX_MTU);
-                        peer.u32(libc::IFLA_NET_NS_FD, netns.as_raw_fd().cast_unsigned());
-                    });
+            link_info(batch, "veth", |data| {
+                data.nest(VETH_INFO_PEER, |peer| {
+                    peer.raw(&header(0, 0, 0, 0));
+                    peer.text(IFLA_IFNAME, &name);
+                    peer.u32(libc::IFLA_MTU, MAX_MTU);
+                    peer.u32(libc::IFLA_NET_NS_FD, netns.as_raw_fd().cast_unsigned());
                 });
             });
         })?;
         bring_up(&mut sockets, &name)?;
         open_packet_socket(&name).map_err(|error| KernelError::io(OPERATION, &error))
     });
-    thread.join().unwrap_or_else(|_| {
-        Err(KernelError::other(
-            OPERATION,
-            "the thread that creates the veth has panicked; this is a bug in cnm, please report it",
-        ))
-    })
+    let advice = "the thread that creates the veth has panicked; this is a bug in cnm, please report it";
+    thread.join().map_err(|_| KernelError::other(OPERATION, advice))?
 }
 
 fn open_packet_socket(link: &str) -> io::Result<File> {
@@ -149,13 +142,7 @@ fn open_packet_socket(link: &str) -> io::Result<File> {
     bind(socket.as_raw_fd(), &address.ok_or(io::ErrorKind::NotFound)?)?;
 
     // Bypass the qdisc, which drops packets for up to a second after the link has got its carrier.
-    let enabled: libc::c_int = 1;
-    let length = size_of_val(&enabled) as libc::socklen_t;
-    // SAFETY: the kernel reads `length` bytes from `enabled`, which has this size; the descriptor is open.
-    let result = unsafe {
-        libc::setsockopt(socket.as_raw_fd(), libc::SOL_PACKET, PACKET_QDISC_BYPASS, (&raw const enabled).cast(), length)
-    };
-    nix::errno::Errno::result(result)?;
+    set_option(&socket, libc::SOL_PACKET, PACKET_QDISC_BYPASS, &1)?;
     Ok(socket.into())
 }
 
@@ -164,16 +151,14 @@ fn bring_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
     const IFLA_INET6_ADDR_GEN_MODE: u16 = 8;
     const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
     const UP: u32 = libc::IFF_UP.cast_unsigned();
-    let link = get(sockets, Netns::Host, &LinkName::Name(name.to_owned()))?;
-    let index = link
-        .ok_or_else(|| {
-            KernelError::other(OPERATION, format!("another program has deleted the temporary link {name}; try again"))
-        })?
-        .index;
+    let Some(Link { index, .. }) = get(sockets, Netns::Host, &LinkName::Name(name.to_owned()))? else {
+        let message = format!("another program has deleted the temporary link {name}; try again");
+        return Err(KernelError::other(OPERATION, message));
+    };
 
     // Turn off IPv6 address generation, then bring the link up. The first request fails on a kernel without IPv6. That
-    // is harmless, because `send` checks only the last reply.
-    send(sockets, |batch| {
+    // is harmless, because `change` checks only the last reply.
+    sockets.change(Netns::Host, OPERATION, |batch| {
         batch.message(RTM_SETLINK, flags::ACK, &header(0, index, 0, 0));
         batch.nest(libc::IFLA_AF_SPEC, |families| {
             families.nest(AF_INET6.into(), |ipv6| ipv6.u8(IFLA_INET6_ADDR_GEN_MODE, IN6_ADDR_GEN_MODE_NONE));
@@ -181,9 +166,4 @@ fn bring_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
         batch.message(RTM_SETLINK, flags::ACK, &header(0, index, UP, UP));
     })?;
     Ok(index)
-}
-
-/// Sends a batch of netlink requests. Fails if the kernel refuses the last request, and ignores the other replies.
-fn send(sockets: &mut Sockets, requests: impl FnOnce(&mut Batch)) -> Result<(), KernelError> {
-    sockets.send(Netns::Host, OPERATION, requests)?.map_err(|refusal| refused(OPERATION, refusal))
 }

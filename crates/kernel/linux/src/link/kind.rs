@@ -58,13 +58,10 @@ pub(super) fn write(data: &mut Batch, kind: &LinkKind) {
 
 /// Parses a link's `IFLA_INFO_KIND` (`name`) and `IFLA_INFO_DATA` (`data`). Returns [`LinkKind::Other`] for the kinds
 /// of links that cnm's plugins never create.
-pub(super) fn parse(name: &[u8], data: Option<&[u8]>) -> LinkKind {
+pub(super) fn parse(name: &[u8], data: Attributes<'_>) -> LinkKind {
     let name = read_text(name);
-    let data = Attributes::inside(data.unwrap_or_default());
     let known = match name.as_str() {
-        "bridge" => {
-            Some(LinkKind::Bridge { vlan_filtering: data.find(IFLA_BR_VLAN_FILTERING).is_some_and(|on| on == [1]) })
-        }
+        "bridge" => Some(LinkKind::Bridge { vlan_filtering: data.is_enabled(IFLA_BR_VLAN_FILTERING) }),
         "veth" => Some(LinkKind::Veth),
         "vxlan" => Some(LinkKind::Vxlan(vxlan::parse(data))),
         "ifb" => Some(LinkKind::Ifb),
@@ -80,7 +77,7 @@ pub(super) fn parse(name: &[u8], data: Option<&[u8]>) -> LinkKind {
         "dummy" => Some(LinkKind::Dummy),
         "vrf" => data.find(IFLA_VRF_TABLE).map(|table| LinkKind::Vrf { table: read_u32(table) }),
         "tun" if data.find(IFLA_TUN_TYPE).is_some_and(|kind| kind == TYPE_TAP) => Some(LinkKind::Tap(Tap {
-            multi_queue: data.find(IFLA_TUN_MULTI_QUEUE).is_some_and(|on| on == [1]),
+            multi_queue: data.is_enabled(IFLA_TUN_MULTI_QUEUE),
             owner: data.find(IFLA_TUN_OWNER).map(read_u32),
             group: data.find(IFLA_TUN_GROUP).map(read_u32),
             selinux_context: None,

@@ -70,11 +70,11 @@ pub(crate) fn find_in_group(sockets: &mut Sockets, master: u32, group: u32) -> R
         return Ok(cache.host_links(sockets)?.find(|link| is_wanted(link)).cloned());
     }
 
-    let what = || "list links on the host";
+    let what = "list links on the host";
     let mut socket = open_rtnetlink()?;
     let mut batch = socket.batch();
     request_ports(&mut batch, master);
-    socket.send(&batch).map_err(|error| KernelError::io(what(), &error))?;
+    socket.send(&batch).map_err(|error| KernelError::io(what, &error))?;
     let mut found = None;
     let mut end = None;
     while found.is_none() && end.is_none() {
@@ -85,12 +85,10 @@ pub(crate) fn find_in_group(sockets: &mut Sockets, master: u32, group: u32) -> R
             }
             found.is_none()
         };
-        socket.receive(read).map_err(|error| KernelError::io(what(), &error))?;
+        socket.receive(read).map_err(|error| KernelError::io(what, &error))?;
     }
-    match end {
-        Some(Err(refusal)) => Err(refused(what(), refusal)),
-        Some(Ok(())) | None => Ok(found),
-    }
+    end.transpose().map_err(|refusal| refused(what, refusal))?;
+    Ok(found)
 }
 
 /// Whether the kernel supports a kind of link, such as `vxlan`, without having to load a module first.

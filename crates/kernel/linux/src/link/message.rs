@@ -18,7 +18,7 @@ use nix::libc::{
 };
 
 use super::{kind, vxlan};
-use crate::rtnetlink::{AF_INET, AF_INET6};
+use crate::rtnetlink::{AF_INET, AF_INET6, link_header};
 
 /// Length of `struct ifinfomsg`.
 pub(super) const HEADER: usize = 16;
@@ -45,9 +45,7 @@ const RTEXT_FILTER_SKIP_STATS: u32 = 1 << 3;
 /// `struct ifinfomsg`. `change` is the mask of the `IFF_*` flags that the message sets. A `family` or `index` of 0
 /// means unspecified.
 pub(super) fn header(family: u8, index: u32, flags: u32, change: u32) -> [u8; HEADER] {
-    let mut bytes = [0; HEADER];
-    bytes[0] = family;
-    bytes[4..8].copy_from_slice(&index.to_ne_bytes());
+    let mut bytes = link_header(family, index);
     bytes[8..12].copy_from_slice(&flags.to_ne_bytes());
     bytes[12..16].copy_from_slice(&change.to_ne_bytes());
     bytes
@@ -71,7 +69,8 @@ pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references:
     let link_flags = link_flags.cast_unsigned();
     let create = flags::ACK | flags::CREATE | flags::EXCL | flags::ECHO;
     batch.message(RTM_NEWLINK, create, &header(0, 0, link_flags, link_flags));
-    common_attributes(batch, name, spec.mac, spec.mtu);
+    batch.text(IFLA_IFNAME, name);
+    address_and_mtu(batch, spec.mac, spec.mtu);
     batch.nonzero_u32(if spec.parent.is_some() { IFLA_LINK } else { IFLA_MASTER }, references.attached_to);
     batch.nonzero_u32(IFLA_GROUP, spec.group);
     if spec.peer.is_some() {
@@ -82,12 +81,17 @@ pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references:
     if spec.netns != spec.requested_in() {
         batch.u32(IFLA_NET_NS_FD, references.sandbox.unwrap_or(-1).cast_unsigned());
     }
+    link_info(batch, spec.kind.name(), |data| match &spec.peer {
+        Some(peer) => data.nest(VETH_INFO_PEER, |data| veth_peer(data, peer, spec.mtu, references.sandbox)),
+        None => kind::write(data, &spec.kind),
+    });
+}
+
+/// Writes `IFLA_LINKINFO`: a link's kind, and the settings of that kind, which `fill` adds.
+pub(super) fn link_info(batch: &mut Batch, kind: &str, fill: impl FnOnce(&mut Batch)) {
     batch.nest(IFLA_LINKINFO, |info| {
-        info.text(IFLA_INFO_KIND, spec.kind.name());
-        info.nest(IFLA_INFO_DATA, |data| match &spec.peer {
-            Some(peer) => data.nest(VETH_INFO_PEER, |data| veth_peer(data, peer, spec.mtu, references.sandbox)),
-            None => kind::write(data, &spec.kind),
-        });
+        info.text(IFLA_INFO_KIND, kind);
+        info.nest(IFLA_INFO_DATA, fill);
     });
 }
 
@@ -98,11 +102,6 @@ pub(super) fn configure(batch: &mut Batch, index: u32, spec: &LinkSpec, referenc
     address_and_mtu(batch, spec.mac, spec.mtu);
     batch.nonzero_u32(IFLA_MASTER, references.attached_to);
     batch.nonzero_u32(IFLA_GROUP, spec.group);
-}
-
-fn common_attributes(batch: &mut Batch, name: &str, mac: Option<Mac>, mtu: Option<u32>) {
-    batch.text(IFLA_IFNAME, name);
-    address_and_mtu(batch, mac, mtu);
 }
 
 fn address_and_mtu(batch: &mut Batch, mac: Option<Mac>, mtu: Option<u32>) {
@@ -124,7 +123,8 @@ fn one_queue(batch: &mut Batch) {
 /// Writes `VETH_INFO_PEER`: `struct ifinfomsg` and the attributes of the other end.
 fn veth_peer(batch: &mut Batch, peer: &Peer, mtu: Option<u32>, sandbox: Option<RawFd>) {
     batch.raw(&header(0, 0, 0, 0));
-    common_attributes(batch, &peer.name, peer.mac, mtu);
+    batch.text(IFLA_IFNAME, &peer.name);
+    address_and_mtu(batch, peer.mac, mtu);
     one_queue(batch);
     if let Some(sandbox) = sandbox
         && peer.netns == Netns::Sandbox
@@ -136,20 +136,14 @@ fn veth_peer(batch: &mut Batch, peer: &Peer, mtu: Option<u32>, sandbox: Option<R
 /// Changes the local address of the VXLAN device `index`, without interrupting connections.
 pub fn set_tunnel_address(batch: &mut Batch, index: u32, address: IpAddr) {
     batch.message(RTM_NEWLINK, flags::ACK, &header(0, index, 0, 0));
-    batch.nest(IFLA_LINKINFO, |info| {
-        info.text(IFLA_INFO_KIND, "vxlan");
-        info.nest(IFLA_INFO_DATA, |data| vxlan::write_local(data, address));
-    });
+    link_info(batch, "vxlan", |data| vxlan::write_local(data, address));
 }
 
 /// Enables `nf_call_iptables` and `nf_call_ip6tables` on the bridge `index`, so that the IP firewall sees bridged
 /// frames.
 pub(crate) fn set_nf_call_iptables(batch: &mut Batch, index: u32) {
     batch.message(RTM_NEWLINK, flags::ACK, &header(0, index, 0, 0));
-    batch.nest(IFLA_LINKINFO, |info| {
-        info.text(IFLA_INFO_KIND, "bridge");
-        info.nest(IFLA_INFO_DATA, |data| IFLA_BR_NF_CALL.into_iter().for_each(|switch| data.u8(switch, 1)));
-    });
+    link_info(batch, "bridge", |data| IFLA_BR_NF_CALL.into_iter().for_each(|switch| data.u8(switch, 1)));
 }
 
 /// Renames the link `index`, which must be down.
@@ -249,8 +243,7 @@ pub(crate) fn parse(message: &Message<'_>) -> Option<Link> {
 
 /// Reads `disable_ipv6` from `IFLA_AF_SPEC`. Returns `false` if the link does not support IPv6 at all.
 fn ipv6_is_disabled(families: &[u8]) -> bool {
-    let conf =
-        Attributes::inside(families).find(AF_INET6.into()).and_then(|v6| Attributes::inside(v6).find(IFLA_INET6_CONF));
+    let conf = Attributes::inside(families).nested(AF_INET6.into()).find(IFLA_INET6_CONF);
     conf.and_then(|conf| conf.as_chunks::<4>().0.get(DEVCONF_DISABLE_IPV6)).is_some_and(|value| read_u32(value) != 0)
 }
 
@@ -258,14 +251,11 @@ fn ipv6_is_disabled(families: &[u8]) -> bool {
 fn parse_info(link: &mut Link, info: &[u8]) {
     let info = Attributes::inside(info);
     if let Some(name) = info.find(IFLA_INFO_KIND) {
-        link.kind = kind::parse(name, info.find(IFLA_INFO_DATA));
-        if let (LinkKind::Vxlan(_), Some(data)) = (&link.kind, info.find(IFLA_INFO_DATA)) {
-            link.has_exclusive_port = vxlan::has_exclusive_port(Attributes::inside(data));
-        }
-        if let (LinkKind::Bridge { .. }, Some(data)) = (&link.kind, info.find(IFLA_INFO_DATA)) {
-            let is_on = |switch| Attributes::inside(data).find(switch).is_some_and(|value| value == [1]);
-            link.nf_call_iptables = IFLA_BR_NF_CALL.into_iter().all(is_on);
-        }
+        let data = info.nested(IFLA_INFO_DATA);
+        link.kind = kind::parse(name, data);
+        link.has_exclusive_port = matches!(link.kind, LinkKind::Vxlan(_)) && vxlan::has_exclusive_port(data);
+        link.nf_call_iptables = matches!(link.kind, LinkKind::Bridge { .. })
+            && IFLA_BR_NF_CALL.into_iter().all(|switch| data.is_enabled(switch));
     }
     if info.find(IFLA_INFO_SLAVE_KIND).map(read_text).as_deref() == Some("bridge")
         && let Some(data) = info.find(IFLA_INFO_SLAVE_DATA)

@@ -14,7 +14,6 @@ mod list;
 mod message;
 mod move_link;
 pub(crate) mod netns_id;
-pub(crate) mod network;
 mod offload;
 mod other_netns;
 mod tap;

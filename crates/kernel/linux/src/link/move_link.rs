@@ -27,8 +27,7 @@ pub(crate) fn move_link(sockets: &mut Sockets, from: Netns, index: u32, name: &s
     let target = if to == Netns::Host { host.as_raw_fd() } else { sandbox };
     if to == Netns::Sandbox {
         // Assign a netns ID to the container's namespace, because `cnm prune` needs the ID to list the links there.
-        // Ignore the kernel's error, which means that the namespace already has an ID.
-        let _ = sockets.send(Netns::Host, &what, |batch| netns_id::assign(batch, sandbox))?;
+        netns_id::ensure(sockets, sandbox, &what)?;
     }
     let moved = sockets.send(from, &what, |batch: &mut Batch| message::move_to(batch, index, target, name))?;
     // The move can make the cached names and indexes of the host's links invalid.

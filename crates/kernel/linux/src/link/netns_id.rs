@@ -26,6 +26,12 @@ pub(crate) fn assign(batch: &mut Batch, netns: RawFd) {
     batch.u32(NETNSA_FD, netns.cast_unsigned());
 }
 
+/// Gives a network namespace an id on the host, unless it has one. `what` describes the operation in error messages.
+pub(crate) fn ensure(sockets: &mut Sockets, netns: RawFd, what: &str) -> Result<(), KernelError> {
+    // Ignore a refusal: it means that the namespace already has an id.
+    sockets.send(Netns::Host, what, |batch| assign(batch, netns)).map(drop)
+}
+
 /// Returns the id that the network namespace `netns` has on the host, or `None` if it has no id. `what` describes the
 /// operation in error messages, for example "look up the container's netns ID".
 pub(crate) fn get(sockets: &mut Sockets, netns: RawFd, what: &str) -> Result<Option<i32>, KernelError> {
@@ -54,9 +60,7 @@ pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<i32>, KernelError> {
 }
 
 fn parse(message: &Message<'_>) -> Option<i32> {
-    if message.kind != RTM_NEWNSID {
-        return None;
-    }
-    let id = message.attributes(HEADER).find(NETNSA_NSID)?;
+    let (_, attributes) = message.parts(RTM_NEWNSID, HEADER)?;
+    let id = attributes.find(NETNSA_NSID)?;
     Some(read_u32(id).cast_signed()).filter(|&id| id != NETNSA_NSID_NOT_ASSIGNED)
 }

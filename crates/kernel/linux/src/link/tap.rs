@@ -47,12 +47,8 @@ impl OpenTap {
         // SAFETY: the kernel reads and writes 40 bytes, the size of the structure, which outlives the call; the
         // descriptor is open.
         let result = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
-        match Errno::result(result) {
-            Ok(_) => {}
-            // With `IFF_TUN_EXCL`, the kernel returns EBUSY if the name is taken.
-            Err(Errno::EBUSY) => return Err(Errno::EEXIST.into()),
-            Err(errno) => return Err(errno.into()),
-        }
+        // With `IFF_TUN_EXCL`, the kernel returns EBUSY if the name is taken.
+        Errno::result(result).map_err(|errno| if errno == Errno::EBUSY { Errno::EEXIST } else { errno })?;
         for (operation, id) in [(libc::TUNSETOWNER, tap.owner), (libc::TUNSETGROUP, tap.group)] {
             if let Some(id) = id {
                 set(&file, operation, id.into())?;

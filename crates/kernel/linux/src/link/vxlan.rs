@@ -50,7 +50,7 @@ pub(super) fn parse(data: Attributes<'_>) -> Vxlan {
         local: address(IFLA_VXLAN_LOCAL, IFLA_VXLAN_LOCAL6).unwrap_or(IpAddr::from([0u8; 4])),
         group: address(IFLA_VXLAN_GROUP, IFLA_VXLAN_GROUP6).filter(|group| !group.is_unspecified()),
         underlay: data.find(IFLA_VXLAN_LINK).map_or(0, read_u32),
-        learning: data.find(IFLA_VXLAN_LEARNING).is_some_and(|value| value == [1]),
+        learning: data.is_enabled(IFLA_VXLAN_LEARNING),
     }
 }
 
@@ -65,6 +65,5 @@ pub(super) fn has_exclusive_port(data: Attributes<'_>) -> bool {
     /// VXLAN options that the kernel reports only when they are enabled, as an attribute without a value:
     /// `IFLA_VXLAN_GBP`, `IFLA_VXLAN_REMCSUM_NOPARTIAL` and `IFLA_VXLAN_GPE`.
     const FLAGS: [u16; 3] = [23, 24, 27];
-    SWITCHES.into_iter().any(|kind| data.find(kind).is_some_and(|value| value == [1]))
-        || FLAGS.into_iter().any(|kind| data.find(kind).is_some())
+    SWITCHES.into_iter().any(|kind| data.is_enabled(kind)) || FLAGS.into_iter().any(|kind| data.find(kind).is_some())
 }

@@ -9,12 +9,12 @@ use netlink::{Batch, flags};
 use nix::libc::{RTM_DELQDISC, RTM_DELTFILTER, RTM_NEWQDISC, RTM_NEWTCLASS, RTM_NEWTFILTER, TCA_KIND, TCA_OPTIONS};
 
 use super::message::{
-    ETH_P_ALL, ETH_P_IP, ETH_P_IPV6, INGRESS_HANDLE, RECEIVED, ROOT_HANDLE, TC_H_INGRESS, TC_H_ROOT, TCA_ACT_KIND,
-    TCA_ACT_OPTIONS, TCA_EGRESS_REDIR, TCA_HTB_CEIL64, TCA_HTB_INIT, TCA_HTB_PARMS, TCA_HTB_RATE64, TCA_MIRRED_PARMS,
-    TCA_TBF_PARMS, TCA_TBF_RATE64, TCA_U32_ACT, TCA_U32_CLASSID, TCA_U32_SEL, U32_SELECTOR, U32Key, header,
+    ETH_P_ALL, ETH_P_IP, ETH_P_IPV6, HEADER, INGRESS_HANDLE, RECEIVED, ROOT_HANDLE, TC_H_INGRESS, TC_H_ROOT,
+    TCA_ACT_KIND, TCA_ACT_OPTIONS, TCA_EGRESS_REDIR, TCA_HTB_CEIL64, TCA_HTB_INIT, TCA_HTB_PARMS, TCA_HTB_RATE64,
+    TCA_MIRRED_PARMS, TCA_TBF_PARMS, TCA_TBF_RATE64, TCA_U32_ACT, TCA_U32_CLASSID, TCA_U32_SEL, U32_SELECTOR, U32Key,
+    header,
 };
 
-const CREATE: u16 = flags::ACK | flags::CREATE | flags::EXCL;
 /// The value for the field `linklayer` of `struct tc_ratespec`. If the link layer is given, the kernel computes the
 /// packets' transmission times itself. Otherwise, the message would have to include a table of these times.
 const TC_LINKLAYER_ETHERNET: u8 = 1;
@@ -40,31 +40,32 @@ pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
         QdiscChange::CreateClass(class) => create_class(batch, link, class),
         QdiscChange::CreateBfifo(class, limit) => {
             // `header` takes the link, handle, parent and `tcm_info`. With the handle 0, the kernel chooses one.
-            batch.message(RTM_NEWQDISC, CREATE, &header(link, 0, ROOT_HANDLE | u32::from(*class), 0));
-            batch.text(TCA_KIND, "bfifo");
+            create(batch, RTM_NEWQDISC, "bfifo", header(link, 0, ROOT_HANDLE | u32::from(*class), 0));
             batch.u32(TCA_OPTIONS, *limit);
         }
         QdiscChange::CreateFilter(filter) => classify(batch, link, filter),
         QdiscChange::CreateIngress => {
-            batch.message(RTM_NEWQDISC, CREATE, &header(link, INGRESS_HANDLE, TC_H_INGRESS, 0));
-            batch.text(TCA_KIND, "ingress");
+            create(batch, RTM_NEWQDISC, "ingress", header(link, INGRESS_HANDLE, TC_H_INGRESS, 0))
         }
         QdiscChange::Redirect(to) => redirect(batch, (link, INGRESS_HANDLE), REDIRECT_PRIORITY, TCA_EGRESS_REDIR, *to),
         QdiscChange::RedirectInClsact(to) => {
             redirect(batch, (link, RECEIVED), CLSACT_REDIRECT_PRIORITY, TCA_EGRESS_REDIR, *to)
         }
         QdiscChange::DeleteRedirect => {
-            batch.message(
-                RTM_DELTFILTER,
-                flags::ACK,
-                &header(link, 0, RECEIVED, filter_info(CLSACT_REDIRECT_PRIORITY, 0)),
-            );
+            let info = filter_info(CLSACT_REDIRECT_PRIORITY, 0);
+            batch.message(RTM_DELTFILTER, flags::ACK, &header(link, 0, RECEIVED, info));
             batch.text(TCA_KIND, "u32");
         }
         QdiscChange::DeleteTbf => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "tbf"),
         QdiscChange::DeleteHtb => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "htb"),
         QdiscChange::DeleteIngress => delete_qdisc(batch, link, INGRESS_HANDLE, TC_H_INGRESS, "ingress"),
     }
+}
+
+/// Begins a message that creates a qdisc, a class or a filter of this `kind`.
+fn create(batch: &mut Batch, message_type: u16, kind: &str, header: [u8; HEADER]) {
+    batch.message(message_type, flags::ACK | flags::CREATE | flags::EXCL, &header);
+    batch.text(TCA_KIND, kind);
 }
 
 /// Deletes the qdisc that is attached at `parent`. The kernel returns an error instead if that qdisc does not have the
@@ -94,8 +95,7 @@ fn encode_struct(fields: &[u32]) -> Vec<u8> {
 
 /// Makes a token bucket filter the root queueing discipline of a link.
 fn create_tbf(batch: &mut Batch, link: u32, bucket: &TokenBucket) {
-    batch.message(RTM_NEWQDISC, CREATE, &header(link, ROOT_HANDLE, TC_H_ROOT, 0));
-    batch.text(TCA_KIND, "tbf");
+    create(batch, RTM_NEWQDISC, "tbf", header(link, ROOT_HANDLE, TC_H_ROOT, 0));
     batch.nest(TCA_OPTIONS, |options| {
         // `struct tc_tbf_qopt`: rate, peak rate (0 is none), limit, buffer, mtu.
         let fields = [ratespec(bucket.rate), [0; 3], [bucket.limit, bucket.buffer, 0]].concat();
@@ -107,8 +107,7 @@ fn create_tbf(batch: &mut Batch, link: u32, bucket: &TokenBucket) {
 /// Makes a hierarchical token bucket (HTB) the root queueing discipline of a link. `default` is the minor number of the
 /// class for the packets that no filter matches.
 fn create_htb(batch: &mut Batch, link: u32, default: u16) {
-    batch.message(RTM_NEWQDISC, CREATE, &header(link, ROOT_HANDLE, TC_H_ROOT, 0));
-    batch.text(TCA_KIND, "htb");
+    create(batch, RTM_NEWQDISC, "htb", header(link, ROOT_HANDLE, TC_H_ROOT, 0));
     batch.nest(TCA_OPTIONS, |options| {
         // `struct tc_htb_glob`: version, rate2quantum, defcls, debug, direct_pkts.
         options.attribute(TCA_HTB_INIT, &encode_struct(&[3, 10, default.into(), 0, 0]));
@@ -117,8 +116,7 @@ fn create_htb(batch: &mut Batch, link: u32, default: u16) {
 
 /// Creates a class with a rate limit, directly under the link's root HTB qdisc.
 fn create_class(batch: &mut Batch, link: u32, class: &HtbClass) {
-    batch.message(RTM_NEWTCLASS, CREATE, &header(link, ROOT_HANDLE | u32::from(class.minor), ROOT_HANDLE, 0));
-    batch.text(TCA_KIND, "htb");
+    create(batch, RTM_NEWTCLASS, "htb", header(link, ROOT_HANDLE | u32::from(class.minor), ROOT_HANDLE, 0));
     // Set the ceiling (`ceil`) to twice the rate, like the reference plugin. The ceiling has no effect, because the
     // class has no parent to borrow from.
     let ceiling = if class.rate == UNLIMITED_RATE { class.rate } else { class.rate.saturating_mul(2) };
@@ -172,8 +170,7 @@ fn classify(batch: &mut Batch, link: u32, filter: &SubnetFilter) {
         IpNet::V4(_) => (16, ETH_P_IP),
         IpNet::V6(_) => (15, ETH_P_IPV6),
     };
-    batch.message(RTM_NEWTFILTER, CREATE, &header(link, 0, ROOT_HANDLE, filter_info(priority, protocol)));
-    batch.text(TCA_KIND, "u32");
+    create(batch, RTM_NEWTFILTER, "u32", header(link, 0, ROOT_HANDLE, filter_info(priority, protocol)));
     let (mask, value) = match filter.subnet {
         IpNet::V4(net) => (net.netmask().octets().to_vec(), net.network().octets().to_vec()),
         IpNet::V6(net) => (net.netmask().octets().to_vec(), net.network().octets().to_vec()),
@@ -207,8 +204,7 @@ pub(crate) fn redirect_to_ingress(batch: &mut Batch, link: u32, priority: u16, t
 /// With the `direction` `TCA_EGRESS_REDIR`, the target link transmits the packets. With `TCA_INGRESS_REDIR`, the target
 /// link receives them.
 fn redirect(batch: &mut Batch, (link, parent): (u32, u32), priority: u16, direction: u32, to: u32) {
-    batch.message(RTM_NEWTFILTER, CREATE, &header(link, 0, parent, filter_info(priority, ETH_P_ALL)));
-    batch.text(TCA_KIND, "u32");
+    create(batch, RTM_NEWTFILTER, "u32", header(link, 0, parent, filter_info(priority, ETH_P_ALL)));
     batch.nest(TCA_OPTIONS, |options| {
         options.u32(TCA_U32_CLASSID, ROOT_HANDLE | 1);
         options.attribute(TCA_U32_SEL, &encode_selector(&[U32Key { mask: 0, value: 0, offset: 0 }]));

@@ -65,26 +65,19 @@ fn rate(options: Attributes<'_>, parameters: &[u8], rate64: u16) -> u64 {
 /// Returns the kind and the options of a queueing discipline, class or filter. `None` if the message has another type.
 fn kind_and_options<'a>(message: &Message<'a>, message_type: u16) -> Option<(String, Attributes<'a>)> {
     let (_, attributes) = message.parts(message_type, HEADER)?;
-    let options = attributes.find(TCA_OPTIONS).unwrap_or_default();
-    Some((attributes.find(TCA_KIND).map(read_text).unwrap_or_default(), Attributes::inside(options)))
+    Some((attributes.find(TCA_KIND).map(read_text).unwrap_or_default(), attributes.nested(TCA_OPTIONS)))
 }
 
 pub(super) fn parse_qdisc(message: &Message<'_>) -> Option<Qdisc> {
     let (kind, options) = kind_and_options(message, RTM_NEWQDISC)?;
-    let bucket = if kind == "tbf" {
-        options.find(TCA_TBF_PARMS).map(|parameters| TokenBucket {
-            rate: rate(options, parameters, TCA_TBF_RATE64),
-            limit: field(parameters, TBF_LIMIT),
-            buffer: field(parameters, TBF_BUFFER),
-        })
-    } else {
-        None
-    };
-    let default_class = if kind == "htb" {
-        options.find(TCA_HTB_INIT).map(|parameters| minor(field(parameters, HTB_DEFAULT_CLASS)))
-    } else {
-        None
-    };
+    let parameters_of = |wanted: &str, attribute| if kind == wanted { options.find(attribute) } else { None };
+    let bucket = parameters_of("tbf", TCA_TBF_PARMS).map(|parameters| TokenBucket {
+        rate: rate(options, parameters, TCA_TBF_RATE64),
+        limit: field(parameters, TBF_LIMIT),
+        buffer: field(parameters, TBF_BUFFER),
+    });
+    let default_class =
+        parameters_of("htb", TCA_HTB_INIT).map(|parameters| minor(field(parameters, HTB_DEFAULT_CLASS)));
     Some(Qdisc { kind, handle: field(message.payload, TCM_HANDLE), bucket, default_class })
 }
 
@@ -106,33 +99,28 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     if field(message.payload, TCM_HANDLE).trailing_zeros() >= 12 {
         return None;
     }
-    if kind == "bpf" && field(message.payload, TCM_HANDLE) == STAMP_FILTER_HANDLE {
-        return Some(Filter::Stamp);
-    }
-    if kind != "u32" {
-        return Some(Filter::Other);
-    }
+    Some(match kind.as_str() {
+        "bpf" if field(message.payload, TCM_HANDLE) == STAMP_FILTER_HANDLE => Filter::Stamp,
+        "u32" => parse_u32(message, options).unwrap_or(Filter::Other),
+        _ => Filter::Other,
+    })
+}
 
-    let Some(selector) = options.find(TCA_U32_SEL) else { return Some(Filter::Other) };
+/// Parses a u32 filter. `None` if the plugin `bandwidth` does not create such a filter.
+fn parse_u32(message: &Message<'_>, options: Attributes<'_>) -> Option<Filter> {
+    let selector = options.find(TCA_U32_SEL)?;
     let keys: Vec<U32Key> = selector.get(U32_SELECTOR..).unwrap_or_default().as_chunks().0.iter().map(key).collect();
     // A filter with actions is recognised only if it redirects every packet. A key with mask 0 matches any packet.
     if let Some(actions) = options.find(TCA_U32_ACT) {
         let matches_all = keys.iter().all(|key| key.mask == 0);
-        if !matches_all {
-            return Some(Filter::Other);
-        }
-        return Some(parse_redirect(actions).map_or(Filter::Other, Filter::Redirect));
+        return if matches_all { parse_redirect(actions).map(Filter::Redirect) } else { None };
     }
     // The lower half of `tcm_info` is the protocol in network byte order.
     let protocol = u16::from_be(minor(field(message.payload, TCM_INFO)));
     // The class must belong to the root qdisc. The upper half of a class id is the handle of its qdisc.
-    let class = options.find(TCA_U32_CLASSID).map(read_u32).filter(|class| class & 0xffff_0000 == ROOT_HANDLE);
-    match (parse_subnet(protocol, &keys), class) {
-        (Some((subnet, address)), Some(class)) => {
-            Some(Filter::Classify(SubnetFilter { subnet, address, class: minor(class) }))
-        }
-        _ => Some(Filter::Other),
-    }
+    let class = options.find(TCA_U32_CLASSID).map(read_u32).filter(|class| class & 0xffff_0000 == ROOT_HANDLE)?;
+    let (subnet, address) = parse_subnet(protocol, &keys)?;
+    Some(Filter::Classify(SubnetFilter { subnet, address, class: minor(class) }))
 }
 
 fn key(bytes: &[u8; U32_KEY]) -> U32Key {
@@ -142,8 +130,8 @@ fn key(bytes: &[u8; U32_KEY]) -> U32Key {
 /// Returns the index of the link to which the first action redirects packets.
 fn parse_redirect(actions: &[u8]) -> Option<u32> {
     // The attribute type of an action is its position in the list, starting at 1.
-    let action = Attributes::inside(Attributes::inside(actions).find(1)?);
-    let parameters = Attributes::inside(action.find(TCA_ACT_OPTIONS)?).find(TCA_MIRRED_PARMS)?;
+    let action = Attributes::inside(actions).nested(1);
+    let parameters = action.nested(TCA_ACT_OPTIONS).find(TCA_MIRRED_PARMS)?;
     let mirred = action.find(TCA_ACT_KIND).map(read_text).as_deref() == Some("mirred");
     (mirred && field(parameters, MIRRED_EACTION) == TCA_EGRESS_REDIR).then(|| field(parameters, MIRRED_IFINDEX))
 }
