@@ -45,6 +45,8 @@ pub enum SetOperation {
     Delete = 2,
 }
 
+/// `IP_CT_DIR_ORIGINAL`.
+const ORIGINAL: u8 = 0;
 /// `IP_CT_DIR_REPLY`.
 pub(super) const REPLY: u8 = 1;
 /// `NFT_NAT_SNAT`: the NAT type that changes the source.
@@ -191,14 +193,9 @@ impl Expression {
                 write_numbers(&[(NFTA_META_KEY, *key), (NFTA_META_DREG, *register)])
             }
             Self::Load(Selector::Ct(key), register) => write_numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]),
-            Self::Load(Selector::CtOriginal(key), register) => {
+            Self::Load(selector @ (Selector::CtOriginal(key) | Selector::CtReply(key)), register) => {
                 write_numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]);
-                // 0 is `IP_CT_DIR_ORIGINAL`.
-                data.u8(NFTA_CT_DIRECTION, 0);
-            }
-            Self::Load(Selector::CtReply(key), register) => {
-                write_numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]);
-                data.u8(NFTA_CT_DIRECTION, REPLY);
+                data.u8(NFTA_CT_DIRECTION, if matches!(selector, Selector::CtReply(_)) { REPLY } else { ORIGINAL });
             }
             Self::Load(Selector::NextHop(family), register) => {
                 const NEXTHOP4: u32 = 1;

@@ -1,6 +1,6 @@
 //! Types and headers of the messages of nf_tables (`linux/netfilter/nf_tables.h`).
 
-use netlink::Batch;
+use netlink::{Batch, Message};
 
 use crate::wire::attributes::*;
 use crate::wire::object::Table;
@@ -9,7 +9,7 @@ use crate::wire::object::Table;
 pub(super) const SUBSYSTEM: u16 = 10;
 
 /// The type of an nf_tables netlink message (`NFT_MSG_*`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::FromRepr)]
 #[repr(u16)]
 pub(super) enum MessageType {
     NewTable = 0,
@@ -42,6 +42,11 @@ impl MessageType {
     /// Returns the value for `nlmsg_type`, whose high byte is the netfilter subsystem.
     pub(super) const fn number(self) -> u16 {
         SUBSYSTEM << 8 | self as u16
+    }
+
+    /// Returns the type of a message. `None` if it is from another subsystem, or if this enum lacks its type.
+    pub(super) fn of(message: &Message<'_>) -> Option<Self> {
+        Self::from_repr(message.kind.checked_sub(SUBSYSTEM << 8)?)
     }
 }
 

@@ -23,8 +23,7 @@ pub use effect::Effect;
 pub use expression::{Expression, FIRST_REGISTER, Operator, SetOperation, nfproto, register};
 pub use message::HEADER;
 pub use notification::{ChangedPlace, Event, Notification};
-pub use object::HookPoint;
-pub use object::{Hook, Table, TableFamily, Verdict};
+pub use object::{Hook, HookPoint, Table, TableFamily, Verdict};
 pub use read::{
     ChainState, CountedElement, ListedChain, ListedRule, be32, data_value, expressions, rule_comment, rule_handle,
     verdict,

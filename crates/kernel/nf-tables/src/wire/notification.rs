@@ -24,16 +24,12 @@ impl ChangedPlace {
     /// Parses a notification of any kind. Returns `None` for the end of a transaction.
     pub fn read(message: &Message<'_>) -> Option<Self> {
         use MessageType::{DelChain, DelRule, DestroyChain, DestroyRule, NewChain, NewGeneration, NewRule};
-        let is = |kinds: &[MessageType]| kinds.iter().any(|kind| kind.number() == message.kind);
         let text = |attribute| message.attributes(HEADER).find(attribute).map(read_text).unwrap_or_default();
-        let chain = if is(&[NewGeneration]) {
-            return None;
-        } else if is(&[NewRule, DelRule, DestroyRule]) {
-            text(NFTA_RULE_CHAIN)
-        } else if is(&[NewChain, DelChain, DestroyChain]) {
-            text(NFTA_CHAIN_NAME)
-        } else {
-            String::new()
+        let chain = match MessageType::of(message) {
+            Some(NewGeneration) => return None,
+            Some(NewRule | DelRule | DestroyRule) => text(NFTA_RULE_CHAIN),
+            Some(NewChain | DelChain | DestroyChain) => text(NFTA_CHAIN_NAME),
+            _ => String::new(),
         };
         Some(Self { table: text(NFTA_TABLE_NAME), chain })
     }
@@ -72,31 +68,23 @@ impl Notification {
     pub fn read(message: &Message<'_>) -> Option<Self> {
         use MessageType::*;
         let attributes = message.attributes(HEADER);
-        let is = |kinds: &[MessageType]| kinds.iter().any(|kind| kind.number() == message.kind);
         let text = |attribute| attributes.find(attribute).map(read_text).unwrap_or_default();
         let is_filter = |chain: &ListedChain| chain.has_hook(Hook::FORWARD) || chain.has_hook(Hook::OUTPUT);
 
-        let event = if is(&[NewGeneration]) {
-            let event = Event::Committed { program: text(NFTA_GEN_PROC_NAME) };
-            return Some(Self { table: String::new(), event });
-        } else if is(&[DelTable, DestroyTable]) {
-            Event::TableDeleted
-        } else if is(&[DelChain, DestroyChain]) {
-            Event::ChainDeleted
-        } else if is(&[DelSet, DestroySet]) {
-            Event::SetDeleted
-        } else if is(&[DelRule, DestroyRule]) {
-            Event::RuleDeleted(read::rule(attributes)?)
-        } else if is(&[NewElement]) {
-            Event::ElementsAdded { set: text(NFTA_SET_ELEM_LIST_SET) }
-        } else if is(&[DelElement, DestroyElement]) {
-            Event::ElementsDeleted { set: text(NFTA_SET_ELEM_LIST_SET) }
-        } else if is(&[NewChain]) {
-            Event::FilterChanged(read::chain(message).filter(is_filter)?)
-        } else if is(&[NewRule]) {
-            Event::RuleAdded(read::rule(attributes)?)
-        } else {
-            return None;
+        let event = match MessageType::of(message)? {
+            NewGeneration => {
+                let event = Event::Committed { program: text(NFTA_GEN_PROC_NAME) };
+                return Some(Self { table: String::new(), event });
+            }
+            DelTable | DestroyTable => Event::TableDeleted,
+            DelChain | DestroyChain => Event::ChainDeleted,
+            DelSet | DestroySet => Event::SetDeleted,
+            DelRule | DestroyRule => Event::RuleDeleted(read::rule(attributes)?),
+            NewElement => Event::ElementsAdded { set: text(NFTA_SET_ELEM_LIST_SET) },
+            DelElement | DestroyElement => Event::ElementsDeleted { set: text(NFTA_SET_ELEM_LIST_SET) },
+            NewChain => Event::FilterChanged(read::chain(message).filter(is_filter)?),
+            NewRule => Event::RuleAdded(read::rule(attributes)?),
+            _ => return None,
         };
         Some(Self { table: text(NFTA_TABLE_NAME), event })
     }

@@ -1,7 +1,6 @@
 //! The types for tables, hooks and verdicts of nf_tables, with their netlink encoding. Also encodes user data: the
 //! opaque bytes in which the kernel stores an object's comment.
 
-use std::fmt;
 use std::sync::{Mutex, PoisonError};
 
 use netlink::{Batch, read_text};
@@ -9,13 +8,17 @@ use netlink::{Batch, read_text};
 use crate::wire::attributes::*;
 
 /// The address family of an nftables table. The values are the kernel's `NFPROTO_*` numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::Display, strum::FromRepr)]
+#[strum(serialize_all = "lowercase")]
+#[repr(u8)]
 pub enum TableFamily {
     /// IPv4 and IPv6.
     Inet = 1,
+    #[strum(serialize = "ip")]
     Ipv4 = 2,
     Netdev = 5,
     Bridge = 7,
+    #[strum(serialize = "ip6")]
     Ipv6 = 10,
 }
 
@@ -26,9 +29,7 @@ impl TableFamily {
 
     /// Converts an `NFPROTO_*` number. Returns `None` for the family `arp`.
     pub fn of_number(number: u8) -> Option<Self> {
-        [Self::Inet, Self::Ipv4, Self::Ipv6, Self::Netdev, Self::Bridge]
-            .into_iter()
-            .find(|family| family.number() == number)
+        Self::from_repr(number)
     }
 
     /// Converts an `NFPROTO_*` number to the family `inet`, `ip` or `ip6`. Returns `None` for all other families.
@@ -37,20 +38,9 @@ impl TableFamily {
     }
 }
 
-impl fmt::Display for TableFamily {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Inet => "inet",
-            Self::Ipv4 => "ip",
-            Self::Ipv6 => "ip6",
-            Self::Netdev => "netdev",
-            Self::Bridge => "bridge",
-        })
-    }
-}
-
 /// A table, by family and name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("table {family} {name}")]
 pub struct Table {
     pub family: TableFamily,
     pub name: &'static str,
@@ -70,14 +60,8 @@ impl Table {
     }
 }
 
-impl fmt::Display for Table {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "table {} {}", self.family, self.name)
-    }
-}
-
 /// A point on the path of a packet at which netfilter calls base chains: `NF_INET_*`, or `NF_BR_*` for bridges.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::FromRepr)]
 pub enum HookPoint {
     /// A packet has arrived, and is not routed yet.
     Prerouting = 0,

@@ -72,34 +72,13 @@ impl ListedRule {
     }
 }
 
-fn be64(value: &[u8]) -> Option<u64> {
+pub(super) fn be64(value: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(value.try_into().ok()?))
 }
 
 /// Reads a big-endian 32-bit number. Returns 0 if `value` is too short.
 pub fn be32(value: &[u8]) -> u32 {
-    value.get(..4).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes)
-}
-
-/// Reads `NFTA_TABLE_HANDLE`.
-pub(super) fn table_handle(message: &Message<'_>) -> u64 {
-    let handle = message.attributes(HEADER).find(NFTA_TABLE_HANDLE).and_then(|bytes| bytes.try_into().ok());
-    handle.map_or(0, u64::from_be_bytes)
-}
-
-/// Reads `NFTA_TABLE_USE`.
-pub(super) fn table_use_count(message: &Message<'_>) -> u32 {
-    message.attributes(HEADER).find(NFTA_TABLE_USE).map_or(0, be32)
-}
-
-/// Reads `NFT_TABLE_F_DORMANT` of `NFTA_TABLE_FLAGS`.
-pub(super) fn is_table_dormant(message: &Message<'_>) -> bool {
-    message.attributes(HEADER).find(NFTA_TABLE_FLAGS).map_or(0, be32) & NFT_TABLE_F_DORMANT != 0
-}
-
-/// Returns the comment in `NFTA_TABLE_USERDATA`, which Linux has since 5.10.
-pub(super) fn table_comment(message: &Message<'_>) -> String {
-    message.attributes(HEADER).find(NFTA_TABLE_USERDATA).map(read_comment).unwrap_or_default()
+    value.first_chunk().copied().map_or(0, u32::from_be_bytes)
 }
 
 /// Reads `NFTA_GEN_ID`, the ruleset's generation.
@@ -114,28 +93,24 @@ pub(super) fn chain(message: &Message<'_>) -> Option<ListedChain> {
         let kind = attributes.find(NFTA_CHAIN_TYPE).map(read_text).unwrap_or_default();
         (kind, Attributes::inside(hook).find(NFTA_HOOK_HOOKNUM).map_or(0, be32))
     });
+    let devices = attributes.nested(NFTA_CHAIN_HOOK).nested(NFTA_HOOK_DEVS);
     Some(ListedChain {
         table: attributes.find(NFTA_CHAIN_TABLE).map(read_text)?,
         name: attributes.find(NFTA_CHAIN_NAME).map(read_text)?,
         family: message.payload.first().copied().unwrap_or_default(),
         hook,
-        devices: attributes.find(NFTA_CHAIN_HOOK).map(Attributes::inside).map(hook_devices).unwrap_or_default(),
+        devices: devices.map(|(_, name)| read_text(name)).collect(),
         state: chain_state(message),
     })
 }
 
-fn hook_devices(hook: Attributes<'_>) -> Vec<String> {
-    Attributes::inside(hook.find(NFTA_HOOK_DEVS).unwrap_or_default()).map(|(_, name)| read_text(name)).collect()
-}
-
 fn hook(chain: Attributes<'_>) -> Option<Hook> {
-    use HookPoint::*;
-    let hook = Attributes::inside(chain.find(NFTA_CHAIN_HOOK)?);
+    let hook = chain.nested(NFTA_CHAIN_HOOK);
     let kind = read_text(chain.find(NFTA_CHAIN_TYPE)?);
     let number = be32(hook.find(NFTA_HOOK_HOOKNUM)?);
     Some(Hook {
         kind: ["filter", "nat", "route"].into_iter().find(|known| *known == kind)?,
-        point: [Prerouting, Input, Forward, Output, Postrouting].into_iter().find(|point| *point as u32 == number)?,
+        point: HookPoint::from_repr(number as usize)?,
         priority: be32(hook.find(NFTA_HOOK_PRIORITY)?).cast_signed(),
     })
 }
@@ -153,7 +128,7 @@ pub(super) fn chain_state(message: &Message<'_>) -> ChainState {
 
 /// Reads `NFTA_RULE_HANDLE`.
 pub fn rule_handle(rule: Attributes<'_>) -> Option<u64> {
-    Some(u64::from_be_bytes(rule.find(NFTA_RULE_HANDLE)?.try_into().ok()?))
+    be64(rule.find(NFTA_RULE_HANDLE)?)
 }
 
 /// Returns the comment in `NFTA_RULE_USERDATA`, or an empty string.
@@ -242,24 +217,21 @@ fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
 
 /// Returns the `NFTA_DATA_VALUE` that is nested in the attribute `kind`.
 pub fn data_value(attributes: Attributes<'_>, kind: u16) -> Option<&[u8]> {
-    Attributes::inside(attributes.find(kind)?).find(NFTA_DATA_VALUE)
+    attributes.nested(kind).find(NFTA_DATA_VALUE)
 }
 
 /// Returns the names and data of a rule's expressions.
 pub fn expressions(rule: Attributes<'_>) -> impl Iterator<Item = (&[u8], Attributes<'_>)> {
-    Attributes::inside(rule.find(NFTA_RULE_EXPRESSIONS).unwrap_or_default()).map(|(_, expression)| {
+    rule.nested(NFTA_RULE_EXPRESSIONS).map(|(_, expression)| {
         let inside = Attributes::inside(expression);
-        (
-            inside.find(NFTA_EXPR_NAME).unwrap_or_default(),
-            Attributes::inside(inside.find(NFTA_EXPR_DATA).unwrap_or_default()),
-        )
+        (inside.find(NFTA_EXPR_NAME).unwrap_or_default(), inside.nested(NFTA_EXPR_DATA))
     })
 }
 
 /// Parses the verdict of an `immediate` expression or of a map element.
 pub fn verdict(data: Attributes<'_>) -> Option<Verdict> {
     // `NFTA_IMMEDIATE_DATA` has the same number as `NFTA_SET_ELEM_DATA`, so it also finds the data of a map element.
-    let verdict = Attributes::inside(Attributes::inside(data.find(NFTA_IMMEDIATE_DATA)?).find(NFTA_DATA_VERDICT)?);
+    let verdict = data.nested(NFTA_IMMEDIATE_DATA).nested(NFTA_DATA_VERDICT);
     Verdict::read(verdict.find(NFTA_VERDICT_CODE).map(be32)?, verdict.find(NFTA_VERDICT_CHAIN).map(read_text))
 }
 
@@ -267,42 +239,29 @@ pub fn verdict(data: Attributes<'_>) -> Option<Verdict> {
 pub(super) fn set(message: &Message<'_>) -> Option<(String, SetType)> {
     let attributes = message.attributes(HEADER);
     let number = |kind| attributes.find(kind).map_or(0, be32);
-    let user_data = attributes.find(NFTA_SET_USERDATA).unwrap_or_default().to_vec();
-    Some((
-        attributes.find(NFTA_SET_NAME).map(read_text)?,
-        SetType {
-            flags: number(NFTA_SET_FLAGS),
-            key: number(NFTA_SET_KEY_TYPE),
-            value: number(NFTA_SET_DATA_TYPE),
-            user_data,
-        },
-    ))
+    let set_type =
+        SetType { flags: number(NFTA_SET_FLAGS), key: number(NFTA_SET_KEY_TYPE), value: number(NFTA_SET_DATA_TYPE) };
+    Some((attributes.find(NFTA_SET_NAME).map(read_text)?, set_type))
 }
 
-/// Parses `NFT_MSG_NEWSETELEM`.
-pub(super) fn elements(set: &'static Set, message: &Message<'_>) -> Vec<Element> {
-    let list = message.attributes(HEADER).find(NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-    Attributes::inside(list).filter_map(|(_, bytes)| element(set, Attributes::inside(bytes))).collect()
+/// Returns the attributes of each element in `NFT_MSG_NEWSETELEM`.
+pub(super) fn element_list<'a>(message: &Message<'a>) -> impl Iterator<Item = Attributes<'a>> + use<'a> {
+    message.attributes(HEADER).nested(NFTA_SET_ELEM_LIST_ELEMENTS).map(|(_, bytes)| Attributes::inside(bytes))
 }
 
-pub(super) fn stored_keys(set: &Set, message: &Message<'_>) -> Vec<StoredKey> {
-    let list = message.attributes(HEADER).find(NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-    let keys = Attributes::inside(list).filter_map(|(_, bytes)| {
-        let attributes = Attributes::inside(bytes);
-        let key = data_value(attributes, NFTA_SET_ELEM_KEY)?.to_vec();
-        if set.has_concatenated_ranges() {
-            let last = data_value(attributes, NFTA_SET_ELEM_KEY_END).unwrap_or(&key).to_vec();
-            Some(StoredKey::Concatenated(key, last))
-        } else if !is_end_of_range(attributes) {
-            Some(StoredKey::First(key))
-        } else if key.iter().all(|byte| *byte == 0) {
-            // `nft -f` marks the gap before the first range, which changes no look-up.
-            None
-        } else {
-            Some(StoredKey::After(key))
-        }
-    });
-    keys.collect()
+pub(super) fn stored_key(set: &Set, attributes: Attributes<'_>) -> Option<StoredKey> {
+    let key = data_value(attributes, NFTA_SET_ELEM_KEY)?.to_vec();
+    if set.has_concatenated_ranges() {
+        let last = data_value(attributes, NFTA_SET_ELEM_KEY_END).unwrap_or(&key).to_vec();
+        Some(StoredKey::Concatenated(key, last))
+    } else if !is_end_of_range(attributes) {
+        Some(StoredKey::First(key))
+    } else if key.iter().all(|byte| *byte == 0) {
+        // `nft -f` marks the gap before the first range, which changes no look-up.
+        None
+    } else {
+        Some(StoredKey::After(key))
+    }
 }
 
 fn is_end_of_range(attributes: Attributes<'_>) -> bool {
@@ -318,21 +277,16 @@ pub struct CountedElement {
     pub remaining: Duration,
 }
 
-pub(super) fn counted_elements(set: &'static Set, message: &Message<'_>) -> Vec<CountedElement> {
-    let list = message.attributes(HEADER).find(NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-    let elements = Attributes::inside(list).filter_map(|(_, bytes)| {
-        let attributes = Attributes::inside(bytes);
-        let counter = Attributes::inside(attributes.find(NFTA_SET_ELEM_EXPR)?).find(NFTA_EXPR_DATA)?;
-        Some(CountedElement {
-            element: element(set, attributes)?,
-            packets: be64(Attributes::inside(counter).find(NFTA_COUNTER_PACKETS)?)?,
-            remaining: Duration::from_millis(be64(attributes.find(NFTA_SET_ELEM_EXPIRATION)?)?),
-        })
-    });
-    elements.collect()
+pub(super) fn counted_element(set: &'static Set, attributes: Attributes<'_>) -> Option<CountedElement> {
+    let counter = attributes.nested(NFTA_SET_ELEM_EXPR).nested(NFTA_EXPR_DATA);
+    Some(CountedElement {
+        element: element(set, attributes)?,
+        packets: be64(counter.find(NFTA_COUNTER_PACKETS)?)?,
+        remaining: Duration::from_millis(be64(attributes.find(NFTA_SET_ELEM_EXPIRATION)?)?),
+    })
 }
 
-fn element(set: &'static Set, attributes: Attributes<'_>) -> Option<Element> {
+pub(super) fn element(set: &'static Set, attributes: Attributes<'_>) -> Option<Element> {
     // Skip the end of a range. The next range may start with the same key.
     if is_end_of_range(attributes) {
         return None;

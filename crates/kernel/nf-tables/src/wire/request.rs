@@ -1,25 +1,25 @@
 //! Netlink requests that look up one nftables table, chain, set or element without a dump, and their replies.
 //! `Nft::ask` sends several such requests in one batch.
 
-use std::fmt;
-
 use netlink::{Batch, Message, flags};
 
 use crate::wire::attributes::*;
-use crate::wire::message::{MessageType, begin};
-use crate::wire::object::Table;
-use crate::wire::read::{self, ChainState};
+use crate::wire::message::{HEADER, MessageType, begin};
+use crate::wire::object::{Table, read_comment};
+use crate::wire::read::{self, ChainState, be32, be64};
 use crate::wire::set::{Element, ElementPart, Set};
 
-/// A request for a single object of nf_tables.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A request for a single object of nf_tables. `Display` names the object: `table inet cnm`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum Request<'a> {
     Table(Table),
     /// A chain, by name.
+    #[display("chain {_1} of {_0}")]
     Chain(Table, &'a str),
     /// A set or map, by name.
     Set(&'a Set),
     /// An element, by key.
+    #[display("element {_0} in {}", _0.set)]
     Element(&'a Element),
 }
 
@@ -91,30 +91,21 @@ impl Request<'_> {
 
     /// Parses the message that the kernel has sent in reply to this request.
     pub(super) fn read(&self, message: &Message<'_>) -> Reply {
+        let attributes = message.attributes(HEADER);
         match self {
             Self::Table(_) => Reply::Table {
-                handle: read::table_handle(message),
-                comment: read::table_comment(message),
-                use_count: read::table_use_count(message),
-                is_dormant: read::is_table_dormant(message),
+                handle: attributes.find(NFTA_TABLE_HANDLE).and_then(be64).unwrap_or(0),
+                // Tables have user data since Linux 5.10.
+                comment: attributes.find(NFTA_TABLE_USERDATA).map(read_comment).unwrap_or_default(),
+                use_count: attributes.find(NFTA_TABLE_USE).map_or(0, be32),
+                is_dormant: attributes.find(NFTA_TABLE_FLAGS).map_or(0, be32) & NFT_TABLE_F_DORMANT != 0,
             },
             Self::Chain(..) => Reply::Chain(read::chain_state(message)),
             Self::Set(_) => Reply::Set,
             Self::Element(element) => {
-                read::elements(element.set, message).into_iter().next().map_or(Reply::Absent, Reply::Element)
+                let listed = read::element_list(message).find_map(|attributes| read::element(element.set, attributes));
+                listed.map_or(Reply::Absent, Reply::Element)
             }
-        }
-    }
-}
-
-/// Names the requested object: `table inet cnm`.
-impl fmt::Display for Request<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Table(table) => table.fmt(f),
-            Self::Chain(table, name) => write!(f, "chain {name} of {table}"),
-            Self::Set(set) => set.fmt(f),
-            Self::Element(element) => write!(f, "element {element} in {}", element.set),
         }
     }
 }

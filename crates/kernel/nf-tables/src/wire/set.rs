@@ -18,43 +18,28 @@ pub use self::element::{Element, StoredKey};
 use crate::wire::attributes::*;
 use crate::wire::object::{Table, user_data};
 
-/// The data type of one part of a key or value.
+/// The data type of one part of a key or value. The values are the ids of the types in nft(8), which needs them to list
+/// a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataType {
-    Ifname,
+    Ifname = 41,
     /// The index of a network interface.
-    Ifindex,
-    Ipv4,
-    Ipv6,
-    Ether,
-    Mark,
+    Ifindex = 20,
+    Ipv4 = 7,
+    Ipv6 = 8,
+    Ether = 9,
+    Mark = 19,
     /// A transport protocol.
-    Protocol,
+    Protocol = 12,
     /// A port of a transport protocol.
-    Port,
+    Port = 13,
     /// The group number of a network interface, as in `ip link set DEVICE group NUMBER`.
-    Group,
+    Group = 35,
     /// A number in host byte order. Use it only in anonymous sets: nft(8) cannot load a named set of this type.
-    Integer,
+    Integer = 4,
 }
 
 impl DataType {
-    /// Returns the id of the type in nft(8), which needs it to list the set.
-    const fn number(self) -> u32 {
-        match self {
-            Self::Integer => 4,
-            Self::Ipv4 => 7,
-            Self::Ipv6 => 8,
-            Self::Ether => 9,
-            Self::Protocol => 12,
-            Self::Port => 13,
-            Self::Mark => 19,
-            Self::Ifindex => 20,
-            Self::Group => 35,
-            Self::Ifname => 41,
-        }
-    }
-
     /// Returns the size of the type in a key, in bytes. Each part of a key is padded to 32 bits.
     pub const fn length(self) -> usize {
         match self {
@@ -134,8 +119,6 @@ pub struct SetType {
     /// The data type of a map's values: nft(8)'s numeric id for the type, or `NFT_DATA_VERDICT` in a verdict map. It is
     /// 0 in a set that is not a map.
     pub(super) value: u32,
-    /// Tells nft(8) how to list the set.
-    pub(super) user_data: Vec<u8>,
 }
 
 impl SetType {
@@ -145,10 +128,9 @@ impl SetType {
         self.flags & NFT_SET_ANONYMOUS != 0
     }
 
-    /// Whether the set has the flags and data types of `set`. nft(8) may have written other user data.
+    /// Whether the set has the flags and data types of `set`.
     pub fn fits(&self, set: &Set) -> bool {
-        let wanted = set.stored_type();
-        (self.flags, self.key, self.value) == (wanted.flags, wanted.key, wanted.value)
+        *self == set.stored_type()
     }
 }
 
@@ -183,7 +165,7 @@ pub const ANONYMOUS: &str = "__map%d";
 /// Returns the id by which nft(8) knows a concatenated type like `ifname . ipv4_addr`. It packs the parts' type ids,
 /// with six bits for each.
 fn type_of(parts: &[DataType]) -> u32 {
-    parts.iter().fold(0, |all, part| all << 6 | part.number())
+    parts.iter().fold(0, |all, part| all << 6 | *part as u32)
 }
 
 /// Returns the length of a key in bytes. Each part is padded to 32 bits, but a key that consists of only a port has no
@@ -242,12 +224,6 @@ impl Set {
         let anonymous_flags = if self.anonymous_id == 0 { 0 } else { ANONYMOUS_CONSTANT };
         let interval_flag = if self.intervals { INTERVAL } else { 0 };
         let concatenation_flag = if self.has_concatenated_ranges() { CONCATENATION } else { 0 };
-        // nft(8) reads the key's byte order from the set's user data. Without that information, it would list interface
-        // names and numbers with their bytes reversed. `KEY_BYTE_ORDER` is the type of this user data entry, and the
-        // entry's value is 1 for host byte order.
-        const KEY_BYTE_ORDER: u8 = 0;
-        let is_host_order =
-            matches!(self.key, [DataType::Ifname | DataType::Ifindex | DataType::Integer | DataType::Group]);
         SetType {
             flags: anonymous_flags | kind | interval_flag | concatenation_flag,
             key: type_of(self.key),
@@ -256,13 +232,12 @@ impl Set {
                 Value::Verdict => VERDICT,
                 Value::Data(parts) => type_of(parts),
             },
-            user_data: user_data(KEY_BYTE_ORDER, &u32::from(is_host_order).to_ne_bytes()),
         }
     }
 
     /// Writes the attributes of `NFT_MSG_NEWSET`, except the table's name.
     pub(super) fn write(&self, batch: &mut Batch) {
-        let SetType { flags, key, value, user_data } = self.stored_type();
+        let SetType { flags, key, value } = self.stored_type();
         batch.text(NFTA_SET_NAME, self.name);
         batch.be32(NFTA_SET_FLAGS, flags);
         batch.be32(NFTA_SET_KEY_TYPE, key);
@@ -290,7 +265,13 @@ impl Set {
         // anonymous set is referred to by its id, which therefore must not be 0. Otherwise Linux 6.1 could confuse it
         // with a named set: that kernel uses the first set in the transaction that has the id.
         batch.be32(NFTA_SET_ID, self.anonymous_id);
-        batch.attribute(NFTA_SET_USERDATA, &user_data);
+        // nft(8) reads the key's byte order from the set's user data. Without that information, it would list interface
+        // names and numbers with their bytes reversed. `KEY_BYTE_ORDER` is the type of this user data entry, and the
+        // entry's value is 1 for host byte order.
+        const KEY_BYTE_ORDER: u8 = 0;
+        let is_host_order =
+            matches!(self.key, [DataType::Ifname | DataType::Ifindex | DataType::Integer | DataType::Group]);
+        batch.attribute(NFTA_SET_USERDATA, &user_data(KEY_BYTE_ORDER, &u32::from(is_host_order).to_ne_bytes()));
     }
 }
 

@@ -14,7 +14,7 @@ use system::trace::Trace;
 
 use crate::socket::NetfilterSocket;
 use crate::wire::attributes::*;
-use crate::wire::cache;
+use crate::wire::cache::{self, Cache};
 use crate::wire::message::{HEADER, MessageType, SUBSYSTEM, header};
 use crate::wire::object::Table;
 use crate::wire::read::{self, ListedChain, ListedRule};
@@ -270,24 +270,19 @@ impl Nft {
     /// Returns the elements of one set. If this process caches dumps (`has_cache`), the returned list is shared with
     /// the cache instead of being copied.
     pub fn shared_elements(&mut self, set: &'static Set) -> Result<Arc<[Element]>, KernelError> {
-        if !self.has_cache {
-            return self.elements_of(set.name, set).map(Arc::from);
-        }
-        cache::ELEMENTS.get((set.table, set.name), self.generation()?, || self.elements_of(set.name, set))
+        self.list_cached(&cache::ELEMENTS, (set.table, set.name), |nft| nft.elements_of(set.name, set))
     }
 
     /// Reads the elements of the set called `name` from the kernel, and returns them as if they belonged to `set`.
     ///
     /// Normally `name` is `set.name`. Otherwise, both sets must have the same table.
     pub fn elements_of(&mut self, name: &str, set: &'static Set) -> Result<Vec<Element>, KernelError> {
-        let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, name);
-        let each = |listed: &mut Vec<Element>, message: Message<'_>| listed.extend(read::elements(set, &message));
         let what = || format!("set {name} of {}", set.table);
 
         // The kernel resizes a set's hash table in the background. If it does so during a dump, it lists some elements
         // twice and skips others, without reporting that. So repeat a dump that has duplicates.
         for _ in 0..DUMP_TRIES {
-            let mut elements = self.list(MessageType::GetElement, Some(set.table), fill, each, what)?;
+            let mut elements = self.list_elements(name, set, read::element, what)?;
             elements.sort_by(|a, b| a.key.cmp(&b.key));
             if elements.windows(2).all(|pair| pair[0].key != pair[1].key) {
                 return Ok(elements);
@@ -298,28 +293,34 @@ impl Nft {
 
     /// Returns the sorted keys of a set with ranges. Unlike [`Nft::elements`], they show where each range ends.
     pub fn stored_keys(&mut self, set: &'static Set) -> Result<Arc<[StoredKey]>, KernelError> {
-        if !self.has_cache {
-            return self.list_stored_keys(set).map(Arc::from);
-        }
-        cache::STORED_KEYS.get((set.table, set.name), self.generation()?, || self.list_stored_keys(set))
-    }
-
-    fn list_stored_keys(&mut self, set: &'static Set) -> Result<Vec<StoredKey>, KernelError> {
-        let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, set.name);
-        let each = |listed: &mut Vec<_>, message: Message<'_>| listed.extend(read::stored_keys(set, &message));
-        let mut keys = self.list(MessageType::GetElement, Some(set.table), fill, each, || set.to_string())?;
-        keys.sort();
-        Ok(keys)
+        self.list_cached(&cache::STORED_KEYS, (set.table, set.name), |nft| {
+            let mut keys = nft.list_elements(set.name, set, read::stored_key, || set.to_string())?;
+            keys.sort();
+            Ok(keys)
+        })
     }
 
     /// Returns a dynamic set's elements with their counters. Packets change these within one generation.
     pub fn counted_elements(&mut self, set: &'static Set) -> Result<Vec<read::CountedElement>, KernelError> {
-        let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, set.name);
-        let each = |listed: &mut Vec<_>, message: Message<'_>| listed.extend(read::counted_elements(set, &message));
-        let mut counted = self.list(MessageType::GetElement, Some(set.table), fill, each, || set.to_string())?;
+        let mut counted = self.list_elements(set.name, set, read::counted_element, || set.to_string())?;
         counted.sort_by(|one, other| one.element.key.cmp(&other.element.key));
         counted.dedup_by(|one, other| one.element.key == other.element.key);
         Ok(counted)
+    }
+
+    /// Dumps the set called `name` in the table of `set`. `parse` parses the attributes of one element.
+    fn list_elements<T>(
+        &mut self,
+        name: &str,
+        set: &'static Set,
+        parse: fn(&'static Set, Attributes<'_>) -> Option<T>,
+        what: impl Fn() -> String,
+    ) -> Result<Vec<T>, KernelError> {
+        let each = |listed: &mut Vec<T>, message: Message<'_>| {
+            listed.extend(read::element_list(&message).filter_map(|attributes| parse(set, attributes)));
+        };
+        let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, name);
+        self.list(MessageType::GetElement, Some(set.table), fill, each, what)
     }
 
     /// Returns the names and types of a table's sets. If the table does not exist, there are none.
@@ -343,10 +344,7 @@ impl Nft {
 
     /// Like [`Nft::rules`], for a chain that all networks share. Uses the cache if this process has one.
     pub fn shared_rules(&mut self, table: Table, chain: &'static str) -> Result<Arc<[ListedRule]>, KernelError> {
-        if !self.has_cache {
-            return self.rules(table, chain).map(Arc::from);
-        }
-        cache::RULES.get((table, chain), self.generation()?, || self.rules(table, chain))
+        self.list_cached(&cache::RULES, (table, chain), |nft| nft.rules(table, chain))
     }
 
     /// Returns the rules of a chain, or of all chains of a table. `read` parses the attributes of a rule.
@@ -381,19 +379,25 @@ impl Nft {
 
     /// Returns all chains of a table, or of all tables.
     pub fn chains(&mut self, table: Option<Table>) -> Result<Arc<[ListedChain]>, KernelError> {
-        if !self.has_cache {
-            return self.list_chains(table).map(Arc::from);
-        }
-        cache::CHAINS.get(table, self.generation()?, || self.list_chains(table))
-    }
-
-    fn list_chains(&mut self, table: Option<Table>) -> Result<Vec<ListedChain>, KernelError> {
         let each = |listed: &mut Vec<ListedChain>, message: Message<'_>| {
             let is_wanted = |chain: &ListedChain| table.is_none_or(|table| chain.table == table.name);
             listed.extend(read::chain(&message).filter(is_wanted));
         };
         let what = || table.map_or_else(|| "the chains of nf_tables".into(), |table| format!("the chains of {table}"));
-        self.list(MessageType::GetChain, table, |_| {}, each, what)
+        self.list_cached(&cache::CHAINS, table, |nft| nft.list(MessageType::GetChain, table, |_| {}, each, what))
+    }
+
+    /// Returns the list that `cache` has for `key`. Calls `list` if there is none, or if this socket uses no cache.
+    fn list_cached<K: PartialEq, T>(
+        &mut self,
+        cache: &Cache<K, T>,
+        key: K,
+        list: impl FnOnce(&mut Self) -> Result<Vec<T>, KernelError>,
+    ) -> Result<Arc<[T]>, KernelError> {
+        if !self.has_cache {
+            return list(self).map(Arc::from);
+        }
+        cache.get(key, self.generation()?, || list(self))
     }
 
     /// Dumps objects. `fill` adds attributes to the request, `each` parses one reply, and `what` describes the objects
