@@ -159,7 +159,7 @@ pub fn start_in_background(name: &str, program: &Path, arguments: &[&str], log: 
 }
 
 /// Gives a forked child its own session, and resets its descriptors, signal mask and OOM score. Runs before exec.
-pub(crate) fn detach() -> io::Result<()> {
+fn detach() -> io::Result<()> {
     nix::unistd::setsid()?;
     SigSet::empty().thread_set_mask()?;
     // Ignore errors: only a privileged process may lower its OOM score.
@@ -179,13 +179,9 @@ fn wait_until_ready(mut command: Child, is_ready: &mut impl FnMut() -> bool) -> 
             return Ok(false);
         }
         if start.elapsed() > START_TIMEOUT {
-            return Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                format!(
-                    "the daemon was not ready after {START_TIMEOUT:?}; the host may be overloaded: see the system \
-                     journal, and try again"
-                ),
-            ));
+            let advice = "the host may be overloaded: see the system journal, and try again";
+            let message = format!("the daemon was not ready after {START_TIMEOUT:?}; {advice}");
+            return Err(io::Error::new(io::ErrorKind::TimedOut, message));
         }
         thread::sleep(READY_INTERVAL);
     }

@@ -57,17 +57,26 @@ pub fn replace(
     access: Access,
     durability: Durability,
 ) -> io::Result<()> {
-    let mut written = write_then_rename(path, temporary, content, access, durability);
+    let write_then_rename = || {
+        let mode = if access == Access::Private { 0o600 } else { 0o666 };
+        let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(temporary)?;
+        file.write_all(content)?;
+        if durability == Durability::Volatile {
+            return fs::rename(temporary, path);
+        }
+
+        file.sync_all()?;
+        fs::rename(temporary, path)?;
+        File::open(parent(path))?.sync_all()
+    };
+
+    let mut written = write_then_rename();
     if written.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
-        written = create_directory(parent(path), access, durability)
-            .and_then(|()| write_then_rename(path, temporary, content, access, durability));
+        written = create_directory(parent(path), access, durability).and_then(|()| write_then_rename());
     }
 
-    if written.is_err() {
-        // Ignore a failed clean-up: the write error is more useful.
-        let _ = fs::remove_file(temporary);
-    }
-    written
+    // Ignore a failed clean-up: the write error is more useful.
+    written.inspect_err(|_| drop(fs::remove_file(temporary)))
 }
 
 /// Like a synced [`replace`], for another program's file, which keeps its owner and mode.
@@ -97,25 +106,6 @@ pub fn shrink(path: &Path, content: &[u8]) -> io::Result<()> {
     padded.resize(length, b'\n');
     file.write_all(&padded)?;
     file.set_len(content.len() as u64)
-}
-
-fn write_then_rename(
-    path: &Path,
-    temporary: &Path,
-    content: &[u8],
-    access: Access,
-    durability: Durability,
-) -> io::Result<()> {
-    let mode = if access == Access::Private { 0o600 } else { 0o666 };
-    let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(temporary)?;
-    file.write_all(content)?;
-    if durability == Durability::Volatile {
-        return fs::rename(temporary, path);
-    }
-
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
-    File::open(parent(path))?.sync_all()
 }
 
 /// Creates a directory and its parents.

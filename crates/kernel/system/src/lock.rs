@@ -76,7 +76,7 @@ impl Lock {
         match self {
             Self::File(LockMode::Shared) => FileExt::try_lock_shared(file),
             Self::File(LockMode::Exclusive) => FileExt::try_lock_exclusive(file),
-            Self::Byte(offset, mode) => lock_byte(file, offset, mode, IfHeld::Fail),
+            Self::Byte(offset, mode) => Ok(fcntl(file, FcntlArg::F_OFD_SETLK(&byte_range(offset, mode))).map(drop)?),
         }
     }
 
@@ -85,7 +85,7 @@ impl Lock {
         match self {
             Self::File(LockMode::Shared) => FileExt::lock_shared(file),
             Self::File(LockMode::Exclusive) => FileExt::lock_exclusive(file),
-            Self::Byte(offset, mode) => lock_byte(file, offset, mode, IfHeld::Wait),
+            Self::Byte(offset, mode) => Ok(fcntl(file, FcntlArg::F_OFD_SETLKW(&byte_range(offset, mode))).map(drop)?),
         }
     }
 }
@@ -96,10 +96,9 @@ const fn byte_offset(number: u64) -> libc::off_t {
     number as libc::off_t & libc::off_t::MAX
 }
 
-#[derive(Clone, Copy)]
-enum IfHeld {
-    Fail,
-    Wait,
+/// Returns the offset of the byte-range lock for a name. `network_group` serves only as a hash.
+fn offset_of(name: &str) -> libc::off_t {
+    byte_offset(network_group(name).into())
 }
 
 fn byte_range(offset: libc::off_t, mode: LockMode) -> libc::flock {
@@ -114,15 +113,6 @@ fn byte_range(offset: libc::off_t, mode: LockMode) -> libc::flock {
         l_len: 1,
         l_pid: 0,
     }
-}
-
-fn lock_byte(file: &File, offset: libc::off_t, mode: LockMode, if_held: IfHeld) -> io::Result<()> {
-    let range = byte_range(offset, mode);
-    let command = match if_held {
-        IfHeld::Wait => FcntlArg::F_OFD_SETLKW(&range),
-        IfHeld::Fail => FcntlArg::F_OFD_SETLK(&range),
-    };
-    Ok(fcntl(file, command).map(drop)?)
 }
 
 fn is_byte_locked(file: &File, offset: libc::off_t) -> io::Result<bool> {
@@ -173,8 +163,7 @@ pub fn lock_sandbox(namespace: &File) -> Result<File, KernelError> {
 /// # Errors
 /// If another command holds the lock for more than 30 seconds.
 pub fn lock_network(name: &str, mode: LockMode) -> Result<File, KernelError> {
-    // `network_group` serves only as a hash of the name, which selects the byte to lock.
-    open_and_lock(NETWORK_LOCKS, Lock::Byte(byte_offset(network_group(name).into()), mode))
+    open_and_lock(NETWORK_LOCKS, Lock::Byte(offset_of(name), mode))
 }
 
 /// Locks a subnet or an interface while it is added to a zone of firewalld, or removed from it.
@@ -222,7 +211,7 @@ pub fn is_watcher_running() -> Result<bool, KernelError> {
 fn watcher_offset() -> Result<libc::off_t, KernelError> {
     const NAMESPACE: &str = "/proc/thread-self/ns/net";
     let inode = fs::metadata(NAMESPACE).map_err(|error| KernelError::io(format!("stat {NAMESPACE}"), &error))?.ino();
-    Ok(byte_offset(network_group(&format!("health checks {inode}")).into()))
+    Ok(offset_of(&format!("health checks {inode}")))
 }
 
 /// Locks an endpoint, so that cnm does not repair the endpoint's links and rules while a DEL deletes them.
@@ -231,10 +220,7 @@ fn watcher_offset() -> Result<libc::off_t, KernelError> {
 /// If another process holds the lock for more than 30 seconds.
 pub fn lock_endpoint(attachment: &AttachmentId) -> Result<File, KernelError> {
     // The name of the host-side veth identifies the endpoint. Its hash selects the byte to lock.
-    open_and_lock(
-        HOST_LOCK,
-        Lock::Byte(byte_offset(network_group(&attachment.host_link()).into()), LockMode::Exclusive),
-    )
+    open_and_lock(HOST_LOCK, Lock::Byte(offset_of(&attachment.host_link()), LockMode::Exclusive))
 }
 
 /// Shows that a container which has no link yet needs the allow-lists of `owner`. Several processes can hold the lock.
@@ -255,19 +241,17 @@ pub fn are_allow_lists_locked(owner: &OwnerTag) -> Result<bool, KernelError> {
 }
 
 fn allow_lists_offset(owner: &OwnerTag) -> libc::off_t {
-    byte_offset(network_group(&format!("allow-lists {owner}")).into())
+    offset_of(&format!("allow-lists {owner}"))
 }
 
 /// Locks the addresses that a network has learned for the names in `allowTo`: their file, and their sets.
 pub fn lock_learned_addresses(network_hash: &str) -> Result<File, KernelError> {
-    let offset = byte_offset(network_group(&format!("learned {network_hash}")).into());
-    open_and_lock(HOST_LOCK, Lock::Byte(offset, LockMode::Exclusive))
+    open_and_lock(HOST_LOCK, Lock::Byte(offset_of(&format!("learned {network_hash}")), LockMode::Exclusive))
 }
 
 /// Locks the files with what a network's `allowTo` has refused.
 pub fn lock_refusals(network_hash: &str) -> Result<File, KernelError> {
-    let offset = byte_offset(network_group(&format!("refused {network_hash}")).into());
-    open_and_lock(HOST_LOCK, Lock::Byte(offset, LockMode::Exclusive))
+    open_and_lock(HOST_LOCK, Lock::Byte(offset_of(&format!("refused {network_hash}")), LockMode::Exclusive))
 }
 
 /// Takes an exclusive flock(2) on a file.

@@ -3,7 +3,7 @@
 //! Under systemd, stderr goes to the journal. If a plugin spawns the daemon without systemd, stderr is a log file. In
 //! that case, this module also limits the file's size and copies each message to syslog.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -19,7 +19,8 @@ pub(crate) const DAEMON_NAME: &str = "CNM_DAEMON";
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The severity of a log message. The values are syslog's priorities.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "UPPERCASE")]
 enum Level {
     /// Something has failed.
     Error = 3,
@@ -29,17 +30,6 @@ enum Level {
     Info = 6,
     /// Details for developers.
     Debug = 7,
-}
-
-impl Display for Level {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Error => "ERROR",
-            Self::Warn => "WARN",
-            Self::Info => "INFO",
-            Self::Debug => "DEBUG",
-        })
-    }
 }
 
 /// Logs a failure.

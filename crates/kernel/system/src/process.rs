@@ -242,20 +242,14 @@ pub fn end_on_signals_as_init() {
 /// If a runtime ignores SIGCHLD, the plugins that it starts inherit this setting. The kernel would then discard the
 /// exit status of the plugin's children, and waiting for a child would fail.
 fn restore_sigchld() {
-    if is_ignored(libc::SIGCHLD) {
-        // SAFETY: the default action runs no code of this process.
-        unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
-    }
-}
-
-/// Whether this process ignores the signal with this number.
-fn is_ignored(signal: libc::c_int) -> bool {
     let mut current = std::mem::MaybeUninit::<libc::sigaction>::zeroed();
     // SAFETY: `sigaction` only writes the current action into `current`, which has the right type and size. All zeroes
-    // are a valid value of that type.
+    // are a valid value of that type. The default action runs no code of this process.
     unsafe {
-        libc::sigaction(signal, std::ptr::null(), current.as_mut_ptr()) == 0
-            && current.assume_init_ref().sa_sigaction == libc::SIG_IGN
+        let is_known = libc::sigaction(libc::SIGCHLD, ptr::null(), current.as_mut_ptr()) == 0;
+        if is_known && current.assume_init_ref().sa_sigaction == libc::SIG_IGN {
+            libc::signal(libc::SIGCHLD, libc::SIG_DFL);
+        }
     }
 }
 
@@ -361,12 +355,10 @@ impl<'a> Pipes<'a> {
             }
             match pipe.write(self.input) {
                 Ok(written) => self.input = &self.input[written..],
-                Err(error) => match error.kind() {
-                    io::ErrorKind::WouldBlock => break,
-                    io::ErrorKind::Interrupted => {}
-                    io::ErrorKind::BrokenPipe => self.stdin = None,
-                    _ => return Err(error),
-                },
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => self.stdin = None,
+                Err(error) => return Err(error),
             }
         }
         Ok(())
@@ -384,11 +376,9 @@ fn read(pipe: &mut Option<impl Read>, into: &mut Vec<u8>, limit: usize) -> io::R
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
             }
             Ok(length) => into.extend_from_slice(&buffer[..length]),
-            Err(error) => match error.kind() {
-                io::ErrorKind::WouldBlock => break,
-                io::ErrorKind::Interrupted => {}
-                _ => return Err(error),
-            },
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(())

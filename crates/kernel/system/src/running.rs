@@ -139,11 +139,8 @@ impl RunningProcess {
     #[must_use]
     pub fn service(&self) -> Option<String> {
         let groups = fs::read_to_string(self.path("cgroup")).ok()?;
-        groups
-            .lines()
-            .filter_map(|line| line.rsplit('/').next())
-            .find(|name| name.ends_with(".service"))
-            .map(Into::into)
+        let mut names = groups.lines().filter_map(|line| line.rsplit('/').next());
+        names.find(|name| name.ends_with(".service")).map(Into::into)
     }
 
     /// Sends a signal. It is no error if the process has ended.
@@ -170,17 +167,12 @@ impl RunningProcess {
     pub fn end(&self, signal: Signal) -> io::Result<()> {
         self.signal(signal)?;
         let mut polled = [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)];
-        match poll(&mut polled, PollTimeout::from(END_TIMEOUT_MS))? {
-            0 => Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                format!(
-                    "process {} did not exit after {signal}; check its state with `ps`, and try again once it \
-                     has exited",
-                    self.id
-                ),
-            )),
-            _ => Ok(()),
+        if poll(&mut polled, PollTimeout::from(END_TIMEOUT_MS))? > 0 {
+            return Ok(());
         }
+        let advice = "check its state with `ps`, and try again once it has exited";
+        let message = format!("process {} did not exit after {signal}; {advice}", self.id);
+        Err(io::Error::new(io::ErrorKind::TimedOut, message))
     }
 }
 

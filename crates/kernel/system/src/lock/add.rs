@@ -6,9 +6,9 @@
 use std::fs::File;
 use std::io::ErrorKind;
 
-use model::{KernelError, LockMode, network_group};
+use model::{KernelError, LockMode};
 
-use super::{HOST_LOCK, Lock, byte_offset, lock_open_file, open, open_and_lock};
+use super::{HOST_LOCK, Lock, lock_open_file, offset_of, open, open_and_lock};
 
 /// The ADDs that a lock concerns.
 #[derive(Debug, Clone, Copy)]
@@ -28,7 +28,7 @@ impl Adds<'_> {
             Self::ToBridge(name) => format!("add to bridge {name}"),
             Self::All => "add".to_owned(),
         };
-        Lock::Byte(byte_offset(network_group(&name).into()), mode)
+        Lock::Byte(offset_of(&name), mode)
     }
 }
 
