@@ -5,12 +5,13 @@
 //! JSON, unlike [`cni_runtime::views`], which needs a successfully parsed network. Also unlike `cni_runtime::views`,
 //! this module treats keys as case-sensitive.
 
+use cni_runtime::cache::SavedResult;
 use cni_runtime::plugin_kind::{POD_PLUGIN_NAMES, PluginKind, standard_name};
 use ipnet::IpNet;
 use model::keys::host_local::{RANGES, RESOLV_CONF, SUBNET};
 use model::keys::ptp::MTU;
 use pod_routes::NETWORK;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 /// Returns the network's name.
 pub(crate) fn network_name(configuration: &Value) -> Option<&str> {
@@ -46,33 +47,33 @@ fn is_same_plugin(one: &Value, other: &Value) -> bool {
     one["type"].as_str().map(standard_name) == other["type"].as_str().map(standard_name)
 }
 
-/// Returns the main plugin's configuration for editing.
-pub(crate) fn main_plugin_mut(configuration: &mut Value) -> Option<&mut Value> {
-    configuration.pointer_mut("/plugins/0")
-}
-
 /// Returns a plugin's kind, which is `Other` if its `type` is missing or invalid.
 pub(crate) fn plugin_kind(plugin: &Value) -> PluginKind {
     plugin["type"].as_str().map_or(PluginKind::Other, PluginKind::from_name)
 }
 
-/// Returns a plugin's MTU, or `None` if it is missing or invalid.
-pub(crate) fn plugin_mtu(plugin: &Value) -> Option<u32> {
-    plugin[MTU.name].as_u64()?.try_into().ok()
-}
-
-/// Sets a plugin's MTU.
-pub(crate) fn set_plugin_mtu(plugin: &mut Value, mtu: u32) {
-    plugin[MTU.name] = mtu.into();
-}
-
-/// Replaces the MTU of the first `interface_count` interfaces in a CNI result. An interface that has no key `mtu` is
-/// left unchanged.
-pub(crate) fn replace_result_mtus(result: &mut Map<String, Value>, interface_count: usize, mtu: u32) {
-    let Some(Value::Array(interfaces)) = result.get_mut("interfaces") else { return };
-    for saved_mtu in interfaces.iter_mut().take(interface_count).filter_map(|interface| interface.get_mut("mtu")) {
-        *saved_mtu = mtu.into();
+/// Returns a copy of `saved` whose configuration and result have the MTU `mtu`. Returns `None` if the MTU is already
+/// correct, or if the pod's plugin is not `ptp`.
+///
+/// When cnm changes a running pod's MTU, it must change this cached copy too. Otherwise `cnm repair` would restore the
+/// old MTU from it.
+pub(crate) fn with_mtu(saved: &SavedResult, mtu: u32) -> serde_json::Result<Option<SavedResult>> {
+    /// How many interfaces in a result get the new MTU: the two ends of the veth pair, which `ptp` lists first.
+    const VETH_ENDS: usize = 2;
+    let mut config: Value = serde_json::from_slice(&saved.config)?;
+    let Some(plugin) = config.pointer_mut("/plugins/0") else { return Ok(None) };
+    if plugin_kind(plugin) != PluginKind::Ptp || plugin[MTU.name] == mtu {
+        return Ok(None);
     }
+    plugin[MTU.name] = mtu.into();
+
+    let mut changed = SavedResult { config: serde_json::to_vec(&config)?, ..saved.clone() };
+    if let Some(Value::Array(interfaces)) = changed.result.as_mut().and_then(|result| result.get_mut("interfaces")) {
+        for saved_mtu in interfaces.iter_mut().take(VETH_ENDS).filter_map(|interface| interface.get_mut("mtu")) {
+            *saved_mtu = mtu.into();
+        }
+    }
+    Ok(Some(changed))
 }
 
 /// Returns the path in the main plugin's `ipam.resolvConf`.
@@ -144,7 +145,7 @@ pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
     overwrite(&mut merged, wanted);
     merged["plugins"] = plugins.into();
     if wanted["plugins"][0][MTU.name].is_null()
-        && let Some(Value::Object(plugin)) = main_plugin_mut(&mut merged)
+        && let Some(Value::Object(plugin)) = merged.pointer_mut("/plugins/0")
     {
         plugin.remove(MTU.name);
     }

@@ -7,7 +7,6 @@
 
 pub mod api_watch;
 pub mod conflist;
-pub mod daemon;
 pub mod files;
 pub mod firewall_settings;
 pub mod install;

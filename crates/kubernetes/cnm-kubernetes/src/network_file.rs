@@ -93,8 +93,6 @@ fn stamp_name(subnets: &[&str]) -> String {
 fn remove_stamps_except(current: &str) -> anyhow::Result<()> {
     let names =
         file::file_names(Path::new(STAMP_DIRECTORY)).with_context(|| format!("cannot list {STAMP_DIRECTORY}"))?;
-    names
-        .iter()
-        .filter(|name| *name != current)
-        .try_for_each(|name| files::remove(&format!("{STAMP_DIRECTORY}/{name}")))
+    let mut outdated = names.iter().filter(|name| *name != current);
+    outdated.try_for_each(|name| files::remove(&format!("{STAMP_DIRECTORY}/{name}")))
 }

@@ -14,15 +14,6 @@ pub enum NodeEvent {
     CaughtUp,
 }
 
-/// Whether a node's pods reach the rest of the cluster. They count as cut off if the node has a critical problem.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Connectivity {
-    /// The node has no critical problem.
-    Connected,
-    /// The node has a critical problem, for example most other nodes do not answer its pings.
-    CutOff,
-}
-
 /// A change of this node's object in the API.
 #[derive(Debug)]
 pub struct NodePatch<'a> {
@@ -30,16 +21,4 @@ pub struct NodePatch<'a> {
     pub advertisement: &'a Advertisement,
     /// Whether to clear the condition `NetworkUnavailable`, which a cloud or an earlier pod network has set.
     pub clears_network_unavailable: bool,
-}
-
-impl<'a> NodePatch<'a> {
-    /// Returns the patch that brings the Node object `node` up to date, or `None` if the object needs no change.
-    #[must_use]
-    pub fn needed(node: &Node, advertisement: &'a Advertisement, connectivity: Connectivity) -> Option<Self> {
-        let clears_network_unavailable = connectivity == Connectivity::Connected && node.is_network_unavailable;
-        if node.advertisement.as_ref() == Some(advertisement) && !clears_network_unavailable {
-            return None;
-        }
-        Some(Self { advertisement, clears_network_unavailable })
-    }
 }

@@ -19,8 +19,9 @@ const IPV4_MIN_MTU: u16 = 68;
 /// empty value, except for `METRICS_ADDRESS`, which has a default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// `NODE_NAME`: the name of this node.
-    pub node: String,
+    /// The settings of the routes: `NODE_NAME`, `INTERFACE`, `MTU`, `NO_MASQUERADE`, `VXLAN_PORT` and `WIREGUARD_PORT`.
+    /// If `MODE` or `NETWORK_POLICY` is not set, this has its default.
+    pub routed: pod_routes::Settings,
     /// `POD_NAME`: the name of cnm's pod, to which the daemon attaches its Kubernetes Events.
     pub pod_name: String,
     /// `POD_UID`: the UID of cnm's pod.
@@ -29,16 +30,6 @@ pub struct Settings {
     pub network_policy: Option<bool>,
     /// `MODE`: how pods' packets get to other nodes.
     pub mode: Option<Mode>,
-    /// `INTERFACE`: the interfaces by which the nodes reach each other.
-    pub interfaces: Vec<Interface>,
-    /// `MTU` of the pods' interfaces.
-    pub mtu: Option<u16>,
-    /// `NO_MASQUERADE`: the destinations to which pods' packets are not masqueraded.
-    pub unmasqueraded: Vec<IpNet>,
-    /// `VXLAN_PORT`: the UDP port of the modes `vxlan` and `direct`.
-    pub vxlan_port: Option<u16>,
-    /// `WIREGUARD_PORT`: the UDP port of the mode `wireguard`.
-    pub wireguard_port: Option<u16>,
     /// `METRICS_ADDRESS`: where the metrics are served.
     pub metrics: SocketAddr,
     /// `KUBERNETES_PORT_443_TCP_ADDR`, which kubelet sets: the cluster IP by which pods reach the API server.
@@ -53,73 +44,48 @@ impl Settings {
     pub fn parse(variable: impl Fn(&str) -> String) -> anyhow::Result<Self> {
         let node = variable("NODE_NAME");
         ensure!(!node.is_empty(), "NODE_NAME is not set; cnm's DaemonSet must set it from the field spec.nodeName");
-        let value = |name| variable(name).trim().to_ascii_lowercase();
+        let parse_flag = |name| parse_optional(&variable, name, "true or false", |text| text.parse::<bool>().ok());
 
-        let mode = match &*value("MODE") {
-            "" => None,
-            text => Some(
-                serde_json::from_value(text.into())
-                    .ok()
-                    .with_context(|| format!("MODE: expected vxlan, direct or wireguard, not {text:?}"))?,
-            ),
-        };
-        let asks_for_encryption = parse_flag("ENCRYPTED", &value("ENCRYPTED"))? == Some(true);
+        let parse_mode = |text: &str| serde_json::from_value(text.into()).ok();
+        let mode = parse_optional(&variable, "MODE", "vxlan, direct or wireguard", parse_mode)?;
+        let asks_for_encryption = parse_flag("ENCRYPTED")? == Some(true);
         ensure!(
             !asks_for_encryption || mode == Some(Mode::Wireguard),
             "ENCRYPTED has no effect; set MODE to wireguard"
         );
-        let mtu = match &*value("MTU") {
-            "" => None,
-            text => Some(
-                text.parse()
-                    .ok()
-                    .filter(|mtu| *mtu >= IPV4_MIN_MTU)
-                    .with_context(|| format!("MTU: expected a number of bytes, like 1400, not {text:?}"))?,
-            ),
-        };
-        let metrics = match &*value("METRICS_ADDRESS") {
-            "" => ([127, 0, 0, 1], 9794).into(),
-            text => {
-                text.parse().ok().with_context(|| format!("METRICS_ADDRESS: expected ADDRESS:PORT, not {text:?}"))?
-            }
-        };
+        let parse_mtu = |text: &str| text.parse::<u16>().ok().filter(|mtu| *mtu >= IPV4_MIN_MTU).map(u32::from);
+        let mtu = parse_optional(&variable, "MTU", "a number of bytes, like 1400", parse_mtu)?;
+        let metrics = parse_optional(&variable, "METRICS_ADDRESS", "ADDRESS:PORT", |text| text.parse().ok())?;
 
-        let vxlan_port = parse_port("VXLAN_PORT", &value("VXLAN_PORT"))?;
-        let wireguard_port = parse_port("WIREGUARD_PORT", &value("WIREGUARD_PORT"))?;
-        let unmasqueraded = IpNet::aggregate(&parse_subnets("NO_MASQUERADE", &value("NO_MASQUERADE"))?);
+        let parse_port = |text: &str| text.parse().ok().filter(|port: &u16| *port != 0);
+        let vxlan_port = parse_optional(&variable, "VXLAN_PORT", "a UDP port from 1 to 65535", parse_port)?;
+        let wireguard_port = parse_optional(&variable, "WIREGUARD_PORT", "a UDP port from 1 to 65535", parse_port)?;
+        let unmasqueraded = IpNet::aggregate(&parse_unmasqueraded(&variable("NO_MASQUERADE").to_ascii_lowercase())?);
         ensure!(
             unmasqueraded.len() <= MAX_UNMASQUERADED,
             "NO_MASQUERADE: more than {MAX_UNMASQUERADED} subnets; combine them into fewer, larger subnets"
         );
-        Ok(Self {
+
+        let network_policy = parse_flag("NETWORK_POLICY")?;
+        let routed = pod_routes::Settings {
             node,
-            pod_name: variable("POD_NAME"),
-            pod_uid: variable("POD_UID"),
-            network_policy: parse_flag("NETWORK_POLICY", &value("NETWORK_POLICY"))?,
-            mode,
+            mode: mode.unwrap_or_default(),
             interfaces: split_list(&variable("INTERFACE")).map(parse_interface).collect::<Result<_, _>>()?,
             mtu,
             unmasqueraded,
             vxlan_port,
             wireguard_port,
-            metrics,
-            api_service: value("KUBERNETES_PORT_443_TCP_ADDR").parse().ok(),
+            network_policy: network_policy == Some(true),
+        };
+        Ok(Self {
+            routed,
+            pod_name: variable("POD_NAME"),
+            pod_uid: variable("POD_UID"),
+            network_policy,
+            mode,
+            metrics: metrics.unwrap_or(([127, 0, 0, 1], 9794).into()),
+            api_service: variable("KUBERNETES_PORT_443_TCP_ADDR").trim().parse().ok(),
         })
-    }
-
-    /// Returns the settings of the routes.
-    #[must_use]
-    pub fn routed(&self) -> pod_routes::Settings {
-        pod_routes::Settings {
-            node: self.node.clone(),
-            mode: self.mode.unwrap_or_default(),
-            interfaces: self.interfaces.clone(),
-            mtu: self.mtu.map(u32::from),
-            unmasqueraded: self.unmasqueraded.clone(),
-            vxlan_port: self.vxlan_port,
-            wireguard_port: self.wireguard_port,
-            network_policy: self.network_policy == Some(true),
-        }
     }
 
     /// Chooses this node's mode. If `MODE` is set, it decides.
@@ -135,18 +101,18 @@ impl Settings {
     pub fn mode_among(&self, nodes: &Nodes) -> anyhow::Result<Mode> {
         let mode_of = |name| Some(nodes.get(name)?.advertisement.as_ref()?.mode);
         if self.mode.is_none()
-            && mode_of(&self.node).is_none()
+            && mode_of(&self.routed.node).is_none()
             && let Some((name, _)) = nodes.iter().find(|(_, node)| node.has_unknown_mode)
         {
             bail!(
                 "{name} uses a mode that this version does not have, such as `overlay`; see the changelog, and set MODE"
             );
         }
-        let is_encrypted = match mode_of(&self.node) {
+        let is_encrypted = match mode_of(&self.routed.node) {
             Some(own) => own == Mode::Wireguard,
             None => nodes.keys().any(|name| mode_of(name) == Some(Mode::Wireguard)),
         };
-        Ok(if self.mode.is_none() && is_encrypted { Mode::Wireguard } else { self.routed().mode })
+        Ok(if self.mode.is_none() && is_encrypted { Mode::Wireguard } else { self.routed.mode })
     }
 
     /// Decides whether this node enforces NetworkPolicies. If `NETWORK_POLICY` is set, it decides.
@@ -160,30 +126,28 @@ impl Settings {
     pub fn network_policy_among(&self, nodes: &Nodes) -> Option<bool> {
         let enforces = |node: &Node| Some(node.advertisement.as_ref()?.network_policy);
         let any_node_enforces = nodes.values().filter_map(enforces).max();
-        let advertised = nodes.get(&self.node).and_then(enforces).or(any_node_enforces);
+        let advertised = nodes.get(&self.routed.node).and_then(enforces).or(any_node_enforces);
         self.network_policy.or(advertised)
     }
 }
 
-fn parse_flag(name: &str, text: &str) -> anyhow::Result<Option<bool>> {
-    match text {
+/// Parses the variable `name`, case-insensitively. `None` if it is not set. `expected` describes the valid values.
+fn parse_optional<T>(
+    variable: impl Fn(&str) -> String,
+    name: &str,
+    expected: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> anyhow::Result<Option<T>> {
+    match variable(name).trim().to_ascii_lowercase().as_str() {
         "" => Ok(None),
-        _ => text.parse().map(Some).ok().with_context(|| format!("{name}: expected true or false, not {text:?}")),
+        text => parse(text).map(Some).with_context(|| format!("{name}: expected {expected}, not {text:?}")),
     }
 }
 
-fn parse_port(name: &str, text: &str) -> anyhow::Result<Option<u16>> {
-    match text.parse() {
-        _ if text.is_empty() => Ok(None),
-        Ok(port @ 1..) => Ok(Some(port)),
-        _ => bail!("{name}: expected a UDP port from 1 to 65535, not {text:?}"),
-    }
-}
-
-fn parse_subnets(name: &str, list: &str) -> anyhow::Result<Vec<IpNet>> {
+fn parse_unmasqueraded(list: &str) -> anyhow::Result<Vec<IpNet>> {
     let parse = |text: &str| {
         let subnet = model::parse_padded_subnet(text).map(|subnet| subnet.trunc());
-        subnet.with_context(|| format!("{name}: expected a subnet like 10.244.0.0/16, not {text:?}"))
+        subnet.with_context(|| format!("NO_MASQUERADE: expected a subnet like 10.244.0.0/16, not {text:?}"))
     };
     split_list(list).map(parse).collect()
 }
@@ -216,15 +180,15 @@ mod tests {
     fn valid_values_are_read() {
         let settings =
             parse(&[("NO_MASQUERADE", "10.042.0.0/16, fd00:42::/56"), ("MODE", " WireGuard"), ("MTU", "1400")]);
-        let routed = settings.unwrap().routed();
+        let routed = settings.unwrap().routed;
         assert_eq!(format!("{:?}", routed.unmasqueraded), "[10.42.0.0/16, fd00:42::/56]");
         assert_eq!((routed.mode, routed.mtu), (Mode::Wireguard, Some(1400)));
-        assert_eq!(parse(&[]).unwrap().routed().mode, Mode::Vxlan);
+        assert_eq!(parse(&[]).unwrap().routed.mode, Mode::Vxlan);
     }
 
     #[test]
     fn an_interface_is_a_name_a_subnet_or_an_address() {
-        let interfaces = parse(&[("INTERFACE", " enP1s0, 192.168.56.7/24 fd00::1")]).unwrap().routed().interfaces;
+        let interfaces = parse(&[("INTERFACE", " enP1s0, 192.168.56.7/24 fd00::1")]).unwrap().routed.interfaces;
         assert_eq!(format!("{interfaces:?}"), r#"[Name("enP1s0"), Subnet(192.168.56.0/24), Subnet(fd00::1/128)]"#);
     }
 

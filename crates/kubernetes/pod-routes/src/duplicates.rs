@@ -3,7 +3,6 @@
 //! The *later* node starts no pod, and the other nodes do not route to it.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -12,7 +11,8 @@ use model::Problem;
 use crate::node::Nodes;
 
 /// A node's `podCIDR` that overlaps the `podCIDR` of an earlier node.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_problem())]
 pub struct DuplicatePodCidr {
     pod_cidr: IpNet,
     later: String,
@@ -34,14 +34,6 @@ impl DuplicatePodCidr {
         )
     }
 }
-
-impl fmt::Display for DuplicatePodCidr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.to_problem().fmt(f)
-    }
-}
-
-impl std::error::Error for DuplicatePodCidr {}
 
 /// Returns the later nodes, by name.
 ///

@@ -55,45 +55,22 @@ pub(crate) struct Links {
     pub(crate) uplink: u32,
 }
 
-/// cnm's route to a `podCIDR`.
+/// cnm's route to a `podCIDR`. With neither a gateway nor a link, the route has the type `unreachable`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct PodRoute {
     subnet: IpNet,
-    next_hop: NextHop,
-}
-
-/// Where a route sends its packets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum NextHop {
-    /// The packets are refused with an ICMP error.
-    Unreachable,
-    /// The packets leave by the link with this index, without a gateway.
-    Link(u32),
-    /// The packets go to a gateway on the link with this index.
-    Gateway { address: IpAddr, link: u32 },
+    gateway: Option<IpAddr>,
+    link: u32,
 }
 
 impl PodRoute {
-    fn from_kernel(route: &Route) -> Self {
-        let next_hop = match route.gateway {
-            Some(address) => NextHop::Gateway { address, link: route.link },
-            None if route.link == NO_LINK => NextHop::Unreachable,
-            None => NextHop::Link(route.link),
-        };
-        Self { subnet: route.dst, next_hop }
-    }
-
     fn to_kernel(self, tunnel: u32) -> Route {
-        let route = Route { priority: METRIC, ..Route::new(self.subnet, None) };
-        match self.next_hop {
-            NextHop::Unreachable => Route { link: NO_LINK, priority: UNREACHABLE_METRIC, ..route },
-            NextHop::Link(link) => Route { link, ..route },
-            // In a route through the VXLAN device, the gateway is the peer's gateway address. That address is in no
-            // subnet of the device, so the kernel accepts the route only with `onlink`.
-            NextHop::Gateway { address, link } => {
-                Route { link, onlink: link == tunnel, priority: METRIC, ..Route::new(self.subnet, Some(address)) }
-            }
-        }
+        let Self { subnet, gateway, link } = self;
+        let priority = if gateway.is_none() && link == NO_LINK { UNREACHABLE_METRIC } else { METRIC };
+        // In a route through the VXLAN device, the gateway is the peer's gateway address. That address is in no subnet
+        // of the device, so the kernel accepts the route only with `onlink`.
+        let onlink = gateway.is_some() && link == tunnel;
+        Route { link, onlink, priority, ..Route::new(subnet, gateway) }
     }
 }
 
@@ -141,11 +118,11 @@ impl Entries {
             return;
         };
 
-        let next_hop = match (path, peer.public_key) {
-            (Path::Unreachable, _) => NextHop::Unreachable,
+        let (gateway, link) = match (path, peer.public_key) {
+            (Path::Unreachable, _) => (None, NO_LINK),
             (Path::Direct(address), _) => {
                 self.elements.direct.insert(subnet);
-                NextHop::Gateway { address, link: links.uplink }
+                (Some(address), links.uplink)
             }
             (Path::Tunnel, Some(key)) if links.mode == Mode::Wireguard => {
                 let endpoint = Some(SocketAddr::new(node_address, peer.port));
@@ -154,25 +131,26 @@ impl Entries {
                 // If the WireGuard device is deleted, its routes disappear. This fallback route then keeps the packets
                 // from leaving unencrypted by the default route.
                 self.add_unreachable_route(subnet);
-                NextHop::Link(links.tunnel)
+                (None, links.tunnel)
             }
             (Path::Tunnel, _) => {
                 self.fdb.insert(peer.mac.0, node_address);
                 self.neighbours.insert(gateway, peer.mac);
-                NextHop::Gateway { address: gateway, link: links.tunnel }
+                (Some(gateway), links.tunnel)
             }
         };
-        self.routes.insert(PodRoute { subnet, next_hop });
+        self.routes.insert(PodRoute { subnet, gateway, link });
     }
 
     /// Adds a route of type `unreachable`, so that packets to `subnet` never take the default route.
     pub(crate) fn add_unreachable_route(&mut self, subnet: IpNet) {
-        self.routes.insert(PodRoute { subnet, next_hop: NextHop::Unreachable });
+        self.routes.insert(PodRoute { subnet, gateway: None, link: NO_LINK });
     }
 
     /// Picks cnm's routes from the routes of the main table.
     pub(crate) fn from_routes(main_routes: &[Route]) -> Self {
-        let routes = main_routes.iter().filter(|route| is_cnm_route(route)).map(PodRoute::from_kernel);
+        let routes = main_routes.iter().filter(|route| is_cnm_route(route));
+        let routes = routes.map(|route| PodRoute { subnet: route.dst, gateway: route.gateway, link: route.link });
         Self { routes: routes.collect(), ..Self::default() }
     }
 

@@ -1,6 +1,5 @@
 //! Chooses the address of this node's tunnel by the setting `INTERFACE`, which is the same for all nodes.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use anyhow::bail;
@@ -11,21 +10,12 @@ use model::{Kernel, LinkName, Netns};
 use crate::node::Node;
 
 /// One entry of the setting `INTERFACE`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Interface {
     /// The interface with this name.
     Name(String),
     /// The interface that has an address in this subnet.
     Subnet(IpNet),
-}
-
-impl fmt::Display for Interface {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Name(name) => name.fmt(f),
-            Self::Subnet(subnet) => subnet.fmt(f),
-        }
-    }
 }
 
 /// Returns an address of the first of `interfaces` that this node has. Returns `None` if the list is empty, or if the

@@ -1,7 +1,6 @@
 //! The fields and annotations of a Kubernetes Node object that cnm uses.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -13,8 +12,9 @@ use wireguard::PublicKey;
 pub const TUNNEL_ADDRESS_ANNOTATION: &str = "cnm.dev/tunnel-address";
 
 /// How the packets of pods get to other nodes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Mode {
     /// Pod traffic between nodes goes through a VXLAN tunnel.
     #[default]
@@ -23,12 +23,6 @@ pub enum Mode {
     Direct,
     /// Pod traffic between nodes goes through a WireGuard tunnel.
     Wireguard,
-}
-
-impl fmt::Display for Mode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format!("{self:?}").to_ascii_lowercase())
-    }
 }
 
 /// The content of the annotation `cnm.dev/pod-network`, in which a node advertises how the other nodes can reach it.

@@ -160,40 +160,31 @@ fn direct_next_hop(local: &Advertisement, remote: &Advertisement, family: Family
 /// Returns a problem if the addresses of two nodes keep them from connecting, for example because both have the same
 /// address. `tunnel_address` is the remote node's end of the tunnel.
 fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address: Option<IpAddr>) -> Option<Problem> {
-    if let Some(address) = tunnel_address
-        && local.annotated_address() == Some(address)
-    {
-        return Some(Problem::critical(
-            format!("node {name} has the tunnel address {address}, which this node has too"),
-            format!("give each node its own address in the annotation {TUNNEL_ADDRESS_ANNOTATION}"),
-        ));
-    }
-    if let Some(address) = tunnel_address
-        && local.chosen_address() == Some(address)
-    {
-        return Some(Problem::critical(
-            format!("node {name} has the tunnel address {address}, which this node has too"),
-            "set INTERFACE (in the chart: interface) to the interface by which the nodes reach each other",
-        ));
-    }
-    if let Some(address) = tunnel_address
-        && local.addresses.contains(&address)
-    {
-        return Some(Problem::critical(
-            format!("node {name} has the address {address}, which this node has too"),
-            "start each kubelet with --node-ip set to an address at which the other nodes reach its node",
-        ));
+    if let Some(address) = tunnel_address {
+        if local.chosen_address() == Some(address) {
+            let advice = if local.annotated_address().is_some() {
+                format!("give each node its own address in the annotation {TUNNEL_ADDRESS_ANNOTATION}")
+            } else {
+                "set INTERFACE (in the chart: interface) to the interface by which the nodes reach each other".into()
+            };
+            let msg = format!("node {name} has the tunnel address {address}, which this node has too");
+            return Some(Problem::critical(msg, advice));
+        }
+        if local.addresses.contains(&address) {
+            return Some(Problem::critical(
+                format!("node {name} has the address {address}, which this node has too"),
+                "start each kubelet with --node-ip set to an address at which the other nodes reach its node",
+            ));
+        }
     }
     if let Some(subnet) = remote.pod_cidrs.iter().find(|subnet| overlaps_pod_cidr(local, subnet)) {
         // `Router::synchronize` finds out which of the two nodes keeps the podCIDR.
         return Some(Problem::error(format!("the podCIDR {subnet} of node {name} overlaps this node's podCIDR"), ""));
     }
     if tunnel_address.is_none() {
+        let address = local.all_addresses().next()?;
         return Some(Problem::error(
-            format!(
-                "node {name} has no address of the same IP version as this node's address {}",
-                local.all_addresses().next()?
-            ),
+            format!("node {name} has no address of the same IP version as this node's address {address}"),
             "the first address of kubelet's --node-ip must be IPv4 on all nodes, or IPv6 on all nodes",
         ));
     }

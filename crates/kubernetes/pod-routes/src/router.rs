@@ -4,12 +4,13 @@
 //! periodically to compare everything with the kernel.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 
 use anyhow::{Context, ensure};
 use ipnet::IpNet;
 use linux::Linux;
 use linux::routing_table::RoutingTable;
-use model::{Family, Kernel, Link, Netns, Problem, Route, Severity};
+use model::{Family, Kernel, Link, Netns, Problem, Severity};
 use pod_tables::pod_table::{PodRules, PodTable, Vtep};
 use system::log;
 
@@ -196,7 +197,9 @@ impl Router {
         let underlay = Underlay::new(&local, &self.nodes, &assigned, &main_routes);
         let mut problems = check_pod_cidrs(kernel, &local, &underlay, &self.installed_pod_cidrs)?;
         // Add the `unreachable` routes first, so that they exist even if the tunnel cannot be created.
-        self.synchronize_pod_subnets(kernel, &local, &underlay, &main_routes)?;
+        self.pod_subnets = pod_subnets::plan(&local, &self.nodes, &underlay, take(&mut self.pod_subnets));
+        self.changes += pod_subnets::synchronize(kernel, &self.pod_subnets, &main_routes)?;
+        pod_subnets::save(&self.pod_subnets).with_context(|| format!("write {}", pod_subnets::FILE))?;
 
         // The Node object has the address that an earlier setting has chosen.
         let chosen_address = interface::choose_address(kernel, &self.settings.interfaces, &local, &assigned)?;
@@ -242,7 +245,15 @@ impl Router {
             let msg = format!("the pods' MTU {mtu} is too large for the tunnel, so full-size packets are fragmented");
             problems.push(Problem::warning(msg, format!("set MTU to at most {largest_mtu} in cnm's DaemonSet")));
         }
-        problems.extend(self.synchronize_entries(kernel, &wiring, &entries)?);
+
+        let existing = Entries::read(kernel, wiring.links, &RoutingTable::open()?.main_routes()?)?;
+        match existing.replace(kernel, wiring.links.tunnel, &entries) {
+            Ok(count) => self.changes += count,
+            Err(error) => problems.push(Problem::critical(
+                format!("cannot update the routes to other nodes' pods: {error:#}"),
+                "cnm tries again by itself within a minute",
+            )),
+        }
         match accept::synchronize(kernel, &tunnel, &wiring.firewall_inputs.accepted_subnets) {
             Ok(count) => self.changes += count,
             Err(error) => problems.push(Problem::warning(
@@ -256,21 +267,6 @@ impl Router {
 
         self.wiring = Some(wiring);
         Ok(problems)
-    }
-
-    /// Recomputes `self.pod_subnets`. Updates their `unreachable` routes in the kernel, and saves the subnets to a
-    /// file.
-    fn synchronize_pod_subnets(
-        &mut self,
-        kernel: &mut Linux,
-        local: &Node,
-        underlay: &Underlay,
-        main_routes: &[Route],
-    ) -> anyhow::Result<()> {
-        let previous = std::mem::take(&mut self.pod_subnets);
-        self.pod_subnets = pod_subnets::plan(local, &self.nodes, underlay, previous);
-        self.changes += pod_subnets::synchronize(kernel, &self.pod_subnets, main_routes)?;
-        pod_subnets::save(&self.pod_subnets).with_context(|| format!("write {}", pod_subnets::FILE))
     }
 
     /// Decides how this node reaches each other node, and what it advertises to them in the annotation on its Node
@@ -354,27 +350,6 @@ impl Router {
             }
         }
         problems
-    }
-
-    /// Gives the kernel exactly the `wanted` routes, neighbours, FDB entries and WireGuard peers.
-    fn synchronize_entries(
-        &mut self,
-        kernel: &mut Linux,
-        wiring: &Wiring,
-        wanted: &Entries,
-    ) -> anyhow::Result<Option<Problem>> {
-        let main_routes = RoutingTable::open()?.main_routes()?;
-        let existing = Entries::read(kernel, wiring.links, &main_routes)?;
-        match existing.replace(kernel, wiring.links.tunnel, wanted) {
-            Ok(count) => {
-                self.changes += count;
-                Ok(None)
-            }
-            Err(error) => Ok(Some(Problem::critical(
-                format!("cannot update the routes to other nodes' pods: {error:#}"),
-                "cnm tries again by itself within a minute",
-            ))),
-        }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::interface::Interface;
 use crate::node::Mode;
 
 /// The operator's settings for the routed pod network.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settings {
     /// The name of this node.
     pub node: String,

@@ -38,13 +38,8 @@ struct ProblemJson {
 /// Replaces the status file. `api_service` is the cluster IP by which pods reach the API server.
 pub fn write(problems: &[Problem], api_service: Option<IpAddr>) -> io::Result<()> {
     let path = Path::new(FILE);
-    system::file::replace(
-        path,
-        &path.with_extension("new"),
-        &encode(problems, api_service)?,
-        Access::Public,
-        Durability::Volatile,
-    )
+    let content = encode(problems, api_service)?;
+    system::file::replace(path, &path.with_extension("new"), &content, Access::Public, Durability::Volatile)
 }
 
 /// Reads the problems in the status file, the worst first. `None` if the daemon does not run.

@@ -4,7 +4,6 @@
 //! addresses of other machines.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -18,7 +17,8 @@ use crate::node::{Node, Nodes};
 const ADVICE: &str = "give the cluster a --cluster-cidr (kubeadm init --pod-network-cidr) outside the nodes' networks";
 
 /// An overlap of this node's `podCIDR` with a network that the nodes themselves use, such as their LAN.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{}; {ADVICE}", self.message())]
 pub struct PodCidrOverlap {
     pub(crate) pod_cidr: IpNet,
     pub(crate) network: IpNet,
@@ -28,32 +28,7 @@ impl PodCidrOverlap {
     fn message(&self) -> String {
         format!("this node's podCIDR {} overlaps {}, which the nodes themselves use", self.pod_cidr, self.network)
     }
-
-    /// Returns the warning for a `podCIDR` that lies inside a larger LAN subnet.
-    fn to_warning(&self) -> Problem {
-        Problem::warning(
-            self.message(),
-            "make sure that no machine in that network has an address within --cluster-cidr",
-        )
-    }
-
-    /// Returns the error for an overlapping `podCIDR` that the node already uses. cnm keeps using the `podCIDR` until
-    /// the next reboot, so that running pods stay connected.
-    fn to_problem(&self) -> Problem {
-        Problem::error(
-            format!("{}; after the next reboot, cnm will refuse to use this podCIDR", self.message()),
-            ADVICE,
-        )
-    }
 }
-
-impl fmt::Display for PodCidrOverlap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {ADVICE}", self.message())
-    }
-}
-
-impl std::error::Error for PodCidrOverlap {}
 
 /// The networks and addresses that the nodes themselves use.
 pub(crate) struct Underlay {
@@ -79,10 +54,9 @@ impl Underlay {
             }
         }
 
-        let mut addresses = BTreeSet::new();
-        addresses.extend(nodes.values().flat_map(Node::all_addresses));
-        addresses
-            .extend(main_routes.iter().filter(|route| route.dst.prefix_len() == 0).filter_map(|route| route.gateway));
+        let mut addresses = BTreeSet::from_iter(nodes.values().flat_map(Node::all_addresses));
+        let default_routes = main_routes.iter().filter(|route| route.dst.prefix_len() == 0);
+        addresses.extend(default_routes.filter_map(|route| route.gateway));
         Self { networks, addresses }
     }
 
@@ -123,7 +97,8 @@ pub(crate) fn check_pod_cidrs(
         // - The node's CNI configuration already has this `podCIDR`.
         // - The `podCIDR` contains no address or subnet of the underlay.
         if installed.contains(&pod_cidr) && underlay.find_within(pod_cidr).is_none() {
-            problems.push(overlap.to_warning());
+            let advice = "make sure that no machine in that network has an address within --cluster-cidr";
+            problems.push(Problem::warning(overlap.message(), advice));
             continue;
         }
         // Refuse the `podCIDR` unless the node already uses it. The node does so if cnm's VXLAN or WireGuard device has
@@ -131,7 +106,9 @@ pub(crate) fn check_pod_cidrs(
         if !device::has_gateway(kernel, pod_cidr)? {
             return Err(overlap.into());
         }
-        problems.push(overlap.to_problem());
+        // Keep using the `podCIDR` until the next reboot, so that running pods stay connected.
+        let msg = format!("{}; after the next reboot, cnm will refuse to use this podCIDR", overlap.message());
+        problems.push(Problem::error(msg, ADVICE));
     }
     Ok(problems)
 }

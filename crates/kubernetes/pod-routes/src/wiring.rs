@@ -68,11 +68,7 @@ impl FirewallInputs {
         let tunnelled_masks = tunnelled_peers.flat_map(|peer| &peer.routes).map(mask).collect();
         let accepted_subnets =
             accept::aggregate(local_pod_cidrs.iter().copied().chain(routes().map(|(subnet, _)| *subnet)));
-        Self {
-            direct_masks,
-            tunnelled_masks,
-            has_tunnel: routes().any(|(_, path)| *path == Path::Tunnel),
-            accepted_subnets,
-        }
+        let has_tunnel = routes().any(|(_, path)| *path == Path::Tunnel);
+        Self { direct_masks, tunnelled_masks, has_tunnel, accepted_subnets }
     }
 }

@@ -43,7 +43,8 @@ fn node_set(family: Family) -> &'static Set {
 }
 
 /// How this node exchanges packets with the pods of another node's `podCIDR`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 enum Transport {
     Direct,
     Tunnelled,
@@ -53,15 +54,11 @@ enum Transport {
 /// set per prefix length is faster to update than a single interval set, whose elements the kernel copies for each
 /// change.
 fn subnet_set(transport: Transport, net: IpNet) -> &'static Set {
-    let prefix = match transport {
-        Transport::Direct => "direct",
-        Transport::Tunnelled => "tunnelled",
-    };
     let (version, key): (_, &'static [DataType]) = match net {
         IpNet::V4(_) => (4, &[DataType::Ipv4]),
         IpNet::V6(_) => (6, &[DataType::Ipv6]),
     };
-    intern(format!("{prefix}{version}_{}", net.prefix_len()), |name| Set { table: TABLE, ..set(name, key) })
+    intern(format!("{transport}{version}_{}", net.prefix_len()), |name| Set { table: TABLE, ..set(name, key) })
 }
 
 /// Matches the packets whose `address` is in a subnet with this transport. A set holds only the network addresses of
@@ -261,13 +258,8 @@ impl PodRules {
     /// Returns the rules that find the packets which have a pod's source, but come neither from a pod of this node nor
     /// from the tunnel.
     fn find_pod_sources(&self, tunnelled_masks: &BTreeSet<IpNet>) -> Vec<Rule> {
-        let mut rules = vec![
-            leave_chain(
-                Rule::default().is(Selector::IIFNAME, POD_LINK_PREFIX),
-                "allow the traffic of this node's pods",
-            ),
-            leave_chain(Rule::default().iifname(self.tunnel), "allow traffic in the tunnel"),
-        ];
+        let in_tunnel = leave_chain(Rule::default().iifname(self.tunnel), "allow traffic in the tunnel");
+        let mut rules = vec![allow_local_pods(Selector::IIFNAME), in_tunnel];
         let examine = |rule: Rule, sender: &str| rule.verdict(Verdict::Goto(OUTSIDE_CHAIN.into())).comment(sender);
         for pod_cidr in &self.pod_cidrs {
             rules.push(examine(Rule::default().saddr(*pod_cidr), &format!("packets from {pod_cidr}")));
@@ -304,10 +296,7 @@ impl PodRules {
     /// - For incoming packets, pass the input interface and `Rule::saddr`.
     /// - For outgoing packets, pass the output interface and `Rule::daddr`.
     fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
-        // The kernel compares only the bytes of `POD_LINK_PREFIX`, without a terminating NUL. So the rule matches
-        // `veth*`.
-        let mut rules =
-            vec![leave_chain(Rule::default().is(interface, POD_LINK_PREFIX), "allow the traffic of this node's pods")];
+        let mut rules = vec![allow_local_pods(interface)];
         for (name, reason) in
             [(self.tunnel, "allow traffic in the encrypted tunnel"), ("lo", "allow this node's own traffic")]
         {
@@ -343,35 +332,31 @@ impl PodRules {
         let to_pods = |rule: Rule, reason: &str| rule.verdict(verdict.clone()).comment(reason);
 
         let mut rules = Vec::new();
-        rules.extend(self.pod_cidrs.iter().map(|pod_cidr| {
-            leave_chain(Rule::default().daddr(*pod_cidr), "keep the source address of packets to this node's pods")
-        }));
-        rules.push(to_pods(
-            Rule::default().oifname(self.tunnel),
-            &format!("packets to other nodes' pods, through {}", self.tunnel),
-        ));
-        rules.extend(self.direct_masks.iter().map(|mask| {
+        for pod_cidr in &self.pod_cidrs {
+            let packets = Rule::default().daddr(*pod_cidr);
+            rules.push(leave_chain(packets, "keep the source address of packets to this node's pods"));
+        }
+        let reason = format!("packets to other nodes' pods, through {}", self.tunnel);
+        rules.push(to_pods(Rule::default().oifname(self.tunnel), &reason));
+        for mask in &self.direct_masks {
             let packets = match_subnets(Selector::daddr, Transport::Direct, *mask);
-            to_pods(packets, "packets to other nodes' pods, by a direct route")
-        }));
+            rules.push(to_pods(packets, "packets to other nodes' pods, by a direct route"));
+        }
         rules
     }
 
     /// Returns the rules that masquerade the pods' packets, except to other pods and to the `unmasqueraded` subnets.
     fn masquerading_rules(&self) -> Vec<Rule> {
         let mut rules = self.match_pod_destinations(&Verdict::Return);
-        let exempt = |subnet: &IpNet| {
-            leave_chain(Rule::default().daddr(*subnet), &format!("do not masquerade packets to {subnet}"))
-        };
-        rules.extend(self.unmasqueraded.iter().map(exempt));
+        for subnet in &self.unmasqueraded {
+            rules.push(leave_chain(Rule::default().daddr(*subnet), &format!("do not masquerade packets to {subnet}")));
+        }
         // Choose the source ports at random. Otherwise simultaneous connections of two pods can get the same port, and
         // lose a packet.
-        let masquerade = |pod_cidr: &IpNet| Rule::default().saddr(*pod_cidr).then([Expression::MasqueradeRandomly]);
-        rules.extend(
-            self.pod_cidrs
-                .iter()
-                .map(|pod_cidr| masquerade(pod_cidr).comment("give packets that leave the cluster the node's address")),
-        );
+        for pod_cidr in &self.pod_cidrs {
+            let masquerade = Rule::default().saddr(*pod_cidr).then([Expression::MasqueradeRandomly]);
+            rules.push(masquerade.comment("give packets that leave the cluster the node's address"));
+        }
         rules
     }
 }
@@ -379,6 +364,12 @@ impl PodRules {
 /// Completes `rule` so that the packets that it matches skip the rest of the chain.
 fn leave_chain(rule: Rule, reason: &str) -> Rule {
     rule.verdict(Verdict::Return).comment(reason)
+}
+
+/// Lets the packets whose `interface` belongs to a pod of this node skip the rest of the chain.
+fn allow_local_pods(interface: Selector) -> Rule {
+    // The kernel compares only the bytes of `POD_LINK_PREFIX`, without a terminating NUL. So the rule matches `veth*`.
+    leave_chain(Rule::default().is(interface, POD_LINK_PREFIX), "allow the traffic of this node's pods")
 }
 
 impl Vtep {

@@ -30,7 +30,9 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     let mut addresses_by_link: BTreeMap<u32, Vec<IpAddr>> = BTreeMap::new();
     for route in RoutingTable::open()?.main_routes()? {
         let is_to_one_address = route.dst.prefix_len() == route.dst.max_prefix_len();
-        if is_to_one_address && route.gateway.is_none() && !is_gateway(cluster, route.dst.addr()) {
+        // The node's end of each veth has the gateway address. For IPv6, the kernel adds a /128 route for that address,
+        // which must not be mistaken for a route to a pod.
+        if is_to_one_address && route.gateway.is_none() && !cluster.gateways().contains_key(&route.dst.addr()) {
             addresses_by_link.entry(route.link).or_default().push(route.dst.addr());
         }
     }
@@ -81,14 +83,6 @@ fn delete_abandoned_pod_file(link: &str) -> std::io::Result<()> {
     let path = Path::new(POD_FILES).join(format!("{POD_FILE_PREFIX}{link}"));
     let age = path.metadata().and_then(|file| file.modified()).ok().and_then(|time| time.elapsed().ok());
     if age.is_some_and(|age| age > MIN_AGE) { system::file::remove(&path) } else { Ok(()) }
-}
-
-/// Whether `address` is a node's gateway address, which the node's pods use as their next hop.
-///
-/// The node's end of each veth has that address. For IPv6, the kernel adds a /128 route for the address, which must not
-/// be mistaken for a route to a pod.
-fn is_gateway(cluster: &Cluster, address: IpAddr) -> bool {
-    cluster.gateways().contains_key(&address)
 }
 
 /// Reads the files `/run/cnm/pod-INTERFACE`, and returns each interface's pod. The files contain no IP addresses, so

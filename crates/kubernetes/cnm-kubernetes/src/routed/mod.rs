@@ -13,6 +13,5 @@ mod preceding_file;
 mod probes;
 mod round;
 mod runtime_plugins;
-mod saved_mtu;
 
 pub use round::RoutedNode;

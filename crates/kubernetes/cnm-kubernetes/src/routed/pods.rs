@@ -19,7 +19,7 @@ use system::log;
 
 use super::forwarding::PodAddress;
 use super::runtime_plugins::{Evidence, PluginNames};
-use super::saved_mtu::with_mtu;
+use crate::conflist::with_mtu;
 use crate::stored::rename_saved_plugins;
 
 /// The pods of this node.
@@ -107,20 +107,16 @@ impl Pods {
         if !outside_pod_cidr.is_empty() {
             let pods = outside_pod_cidr.join(", ");
             let msg = format!("these pods have addresses outside this node's current podCIDR: {pods}");
-            problems.push(Problem::error(
-                msg,
-                "delete these pods, so that their replacements get addresses of the current podCIDR",
-            ));
+            let advice = "delete these pods, so that their replacements get addresses of the current podCIDR";
+            problems.push(Problem::error(msg, advice));
         }
         if !with_invisible_netns.is_empty() {
             let msg = format!(
                 "cnm cannot see the network namespaces of these pods, so it cannot repair their hostPort rules: {}",
                 with_invisible_netns.join(", ")
             );
-            problems.push(Problem::warning(
-                msg,
-                "set the chart's value directories.sandboxes to the runtime's directory of network namespaces",
-            ));
+            let advice = "set the chart's value directories.sandboxes to the runtime's directory of network namespaces";
+            problems.push(Problem::warning(msg, advice));
         }
         Ok(problems)
     }

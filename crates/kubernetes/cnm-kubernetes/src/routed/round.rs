@@ -6,20 +6,21 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use cni_runtime::cache::Tracker;
+use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use model::{Family, Problem};
 use pod_routes::{DuplicatePodCidr, Nodes, PodCidrOverlap, Router, Update, find_duplicates, policies};
 use system::log;
 
-use super::earlier_pods::EarlierPods;
 use super::forwarding::Forwarding;
 use super::metrics::Metrics;
 use super::pods::Pods;
 use super::probes::Probes;
 use super::runtime_plugins::{PluginNames, RuntimePlugins, installed_names};
-use super::{plugins, preceding_file};
+use super::{earlier_pods, plugins, preceding_file};
 use crate::conflist::{use_own_plugin_names, valid_subnets};
-use crate::node_api::{Connectivity, NodeEvent, NodePatch};
+use crate::node_api::{NodeEvent, NodePatch};
 use crate::outage::Outage;
 use crate::policy::Enforcement;
 use crate::settings::Settings;
@@ -60,7 +61,8 @@ pub struct RoutedNode {
     /// The periodic check and correction of all routes in the kernel.
     route_comparison: PeriodicStep,
     pods: Pods,
-    earlier_pods: EarlierPods,
+    /// The runtime's CNI cache, with the pods of all networks.
+    saved_results: Tracker,
     /// The periodic check of the pods, the plugin binaries and the firewall.
     pod_visit: PeriodicStep,
     runtime_plugins: RuntimePlugins,
@@ -78,7 +80,7 @@ impl RoutedNode {
         policies::mark_outdated()
             .context("cannot mark the saved list of namespaces that have NetworkPolicies as outdated")?;
         Ok(Self {
-            router: Router::new(settings.routed(), Nodes::new())?,
+            router: Router::new(settings.routed.clone(), Nodes::new())?,
             settings,
             enforcement: Enforcement::Undecided,
             has_nodes: false,
@@ -86,7 +88,7 @@ impl RoutedNode {
             outage: None,
             route_comparison: PeriodicStep::due_now(),
             pods: Pods::default(),
-            earlier_pods: EarlierPods::new(),
+            saved_results: Tracker::new(&Runtime::from_environment().cache),
             pod_visit: PeriodicStep::due_now(),
             runtime_plugins: RuntimePlugins::new(),
             directory_mismatch: None,
@@ -132,7 +134,7 @@ impl RoutedNode {
 
         log::info(format!("routing pod traffic in the mode {mode}"));
         self.enforcement = if network_policy { Enforcement::On } else { Enforcement::Off };
-        self.router.set_settings(pod_routes::Settings { mode, network_policy, ..self.settings.routed() });
+        self.router.set_settings(pod_routes::Settings { mode, network_policy, ..self.settings.routed.clone() });
         Ok(())
     }
 
@@ -148,18 +150,20 @@ impl RoutedNode {
             return vec![Problem::critical(msg, API_ADVICE)];
         }
 
-        let mut problems = self.connect().await.unwrap_or_else(|error| vec![critical(&error)]);
+        let mut problems = self.connect().unwrap_or_else(|error| vec![critical(&error)]);
         if let Some(outage) = &self.outage {
             let error = &outage.error;
             let msg = format!("requests to the Kubernetes API fail, so this node does not learn of new nodes: {error}");
             let advice = format!("cnm tries again by itself; if the API server works, {API_ADVICE}");
             problems.push(Problem::new(outage.severity(), msg, advice));
         }
-        let (Some(wiring), Some(node)) = (self.router.wiring(), self.router.nodes().get(&self.settings.node)) else {
+        let (Some(wiring), Some(node)) = (self.router.wiring(), self.router.nodes().get(&self.settings.routed.node))
+        else {
             return problems;
         };
 
-        if node.advertisement.as_ref() == Some(&wiring.advertisement) {
+        let is_advertised = node.advertisement.as_ref() == Some(&wiring.advertisement);
+        if is_advertised {
             match self.probes.run(wiring, self.router.nodes()).context("cannot ping the other nodes") {
                 Ok(unreachable) => problems.extend(unreachable),
                 Err(error) => problems.push(critical(&error)),
@@ -174,7 +178,9 @@ impl RoutedNode {
             ));
         }
 
-        if let Some(patch) = NodePatch::needed(node, &wiring.advertisement, connectivity(&problems))
+        let clears_network_unavailable = node.is_network_unavailable && is_connected(&problems);
+        let patch = NodePatch { advertisement: &wiring.advertisement, clears_network_unavailable };
+        if (!is_advertised || clears_network_unavailable)
             && let Err(error) = patch_node(patch).await
         {
             // Put this error first, because the readiness probe shows only the first critical problem.
@@ -184,10 +190,10 @@ impl RoutedNode {
     }
 
     /// Gives the node its routes and its CNI configuration.
-    async fn connect(&mut self) -> anyhow::Result<Vec<Problem>> {
+    fn connect(&mut self) -> anyhow::Result<Vec<Problem>> {
         self.complete_settings()?;
 
-        if self.router.nodes().get(&self.settings.node).is_none_or(|node| node.pod_cidrs.is_empty()) {
+        if self.router.nodes().get(&self.settings.routed.node).is_none_or(|node| node.pod_cidrs.is_empty()) {
             // This node was deleted or has no podCIDR. Delete the CNI configuration, so that no new pod gets an address
             // from the previous podCIDR, which Kubernetes may give to another node.
             network_file::remove()?;
@@ -219,14 +225,15 @@ impl RoutedNode {
             )]);
         }
 
-        self.runtime_plugins.check(self.router.nodes().get(&self.settings.node).map_or("", |node| &node.runtime));
+        self.runtime_plugins
+            .check(self.router.nodes().get(&self.settings.routed.node).map_or("", |node| &node.runtime));
         let installed = files::read_installed_conflist()?.as_ref().map(installed_names);
         let names = self.runtime_plugins.choose_names(installed, self.pods.evidence);
         let mut configuration = wiring.configuration();
         if names == PluginNames::Own {
             use_own_plugin_names(&mut configuration);
         }
-        let of_earlier_pods = self.earlier_pods.reserve_addresses(&wiring.pod_cidrs)?;
+        let of_earlier_pods = earlier_pods::reserve_addresses(&mut self.saved_results, &wiring.pod_cidrs)?;
         if installed.is_none() && preceding_file::has_any_file()? {
             // The other network may be connecting a pod right now. The next round finds it, and then admits new pods.
             network_file::install_without_stamp(configuration.clone())?;
@@ -299,7 +306,7 @@ impl RoutedNode {
     /// Returns the first address in this node's Node object. `None` if no local interface has that address any more.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
-        let address = *self.router.nodes().get(&self.settings.node)?.addresses.first()?;
+        let address = *self.router.nodes().get(&self.settings.routed.node)?.addresses.first()?;
         linux::is_own_address(address).unwrap_or(true).then_some(address)
     }
 
@@ -307,7 +314,7 @@ impl RoutedNode {
     #[must_use]
     pub fn metrics(&self, problems: &[Problem]) -> Metrics {
         Metrics {
-            is_ready: connectivity(problems) == Connectivity::Connected,
+            is_ready: is_connected(problems),
             problems: problems.iter().filter(|problem| !problem.is_warning()).count(),
             peers: self.router.wiring().map_or(0, |wiring| wiring.peers.len()),
             unreachable: self.probes.unreachable_nodes(),
@@ -330,6 +337,8 @@ fn critical(error: &anyhow::Error) -> Problem {
     Problem::critical(format!("{error:#}"), "")
 }
 
-fn connectivity(problems: &[Problem]) -> Connectivity {
-    if problems.iter().any(Problem::is_critical) { Connectivity::CutOff } else { Connectivity::Connected }
+/// Whether a node's pods reach the rest of the cluster. They count as cut off if the node has a critical problem, for
+/// example if most other nodes do not answer its pings.
+fn is_connected(problems: &[Problem]) -> bool {
+    !problems.iter().any(Problem::is_critical)
 }

@@ -127,18 +127,15 @@ impl RuntimePlugins {
     /// A runtime with another directory may run other files with the standard names. So a node keeps these names until
     /// the runtime is known to find cnm's, and a new node gets them if its runtime finds no others.
     pub(super) fn choose_names(&self, installed: Option<PluginNames>, evidence: Evidence) -> PluginNames {
-        match (&self.finding, installed) {
-            (Finding::Match | Finding::OtherNetworkDirectory(..), _) => PluginNames::Own,
-            (Finding::OtherRuntime | Finding::Unknown(..) | Finding::UnreadSettings(_), _)
-                if evidence != Evidence::None =>
-            {
+        match &self.finding {
+            Finding::Match | Finding::OtherNetworkDirectory(..) => PluginNames::Own,
+            Finding::OtherRuntime | Finding::Unknown(..) | Finding::UnreadSettings(_) if evidence != Evidence::None => {
                 PluginNames::Own
             }
-            (_, Some(installed)) => installed,
-            (Finding::Mismatch(mismatch), None) if mismatch.usable_names == [PluginNames::Standard] => {
-                PluginNames::Standard
+            Finding::Mismatch(mismatch) if mismatch.usable_names == [PluginNames::Standard] => {
+                installed.unwrap_or(PluginNames::Standard)
             }
-            (_, None) => PluginNames::Own,
+            _ => installed.unwrap_or(PluginNames::Own),
         }
     }
 

@@ -13,8 +13,7 @@ use std::ops::RangeInclusive;
 
 use model::Family;
 use model::pod_policy::Direction;
-use nf_tables::definition::PROBE_TTL;
-use nf_tables::definition::{Chain, map, set};
+use nf_tables::definition::{Chain, PROBE_TTL, map, set};
 use nf_tables::private_table::PrivateTable;
 use nf_tables::wire::{
     DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Table, TableFamily, Verdict,

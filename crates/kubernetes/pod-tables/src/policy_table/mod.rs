@@ -30,8 +30,7 @@ use model::KernelError;
 use model::pod_policy::{Changes, Condition, Filter, Ruleset};
 use nf_tables::modules::explain_on_node;
 use nf_tables::private_table::{self, PrivateTable, Rewrite, plan_elements};
-use nf_tables::wire::attributes::NFTA_COUNTER_PACKETS;
-use nf_tables::wire::{Element, Nft, Reply, Request, Step, expressions};
+use nf_tables::wire::{Element, Nft, Reply, Request, Step};
 
 pub use self::ended::blocking_time;
 pub use self::filter::Decision;
@@ -270,11 +269,7 @@ impl PolicyTable {
     /// Returns how many connection attempts (packets with `ct state new`) the policies have dropped. The counter
     /// restarts when the whole table is rewritten.
     pub fn refused_count(&mut self) -> Result<u64, KernelError> {
-        let counts = self.nft.list_rules(TABLE, Some(REFUSE), |rule| {
-            let (_, counter) = expressions(rule).find(|(name, _)| name == b"counter\0")?;
-            Some(u64::from_be_bytes(counter.find(NFTA_COUNTER_PACKETS)?.try_into().ok()?))
-        })?;
-        Ok(counts.into_iter().sum())
+        Ok(self.nft.rules(TABLE, REFUSE)?.iter().filter_map(|rule| rule.packets).sum())
     }
 
     /// Deletes the table if it exists.

@@ -6,8 +6,7 @@
 
 use model::pod_policy::{Direction, Ruleset};
 use model::{KernelError, STAMP};
-use nf_tables::definition::has_foreign_flowtable;
-use nf_tables::definition::{Chain, map};
+use nf_tables::definition::{Chain, has_foreign_flowtable, map};
 use nf_tables::private_table::{PrivateTable, plan_elements};
 use nf_tables::wire::{
     DataType, Element, Expression, FIRST_REGISTER, Hook, HookPoint, Key, Rule, Selector, Set, Verdict,

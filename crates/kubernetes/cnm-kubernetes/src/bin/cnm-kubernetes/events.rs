@@ -28,7 +28,7 @@ pub(crate) async fn warn(client: Client, settings: Settings, reason: &'static st
     let pod = json!({"kind": "Pod", "namespace": namespace, "name": settings.pod_name, "uid": settings.pod_uid});
     let event =
         DynamicObject::new(&format!("{}.{:x}", settings.pod_name, now.as_nanosecond()), &resource).data(json!({
-            "involvedObject": pod, "source": {"component": "cnm", "host": settings.node},
+            "involvedObject": pod, "source": {"component": "cnm", "host": settings.routed.node},
             "type": "Warning", "reason": reason, "message": message,
             "count": 1, "firstTimestamp": now.to_string(), "lastTimestamp": now.to_string(),
         }));

@@ -14,6 +14,7 @@ mod api;
 mod events;
 mod pods;
 mod policy;
+mod repairer;
 mod routed;
 
 use std::env;

@@ -8,7 +8,6 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use anyhow::Context;
-use cnm_kubernetes::daemon::Daemon;
 use cnm_kubernetes::node_api::NodeEvent;
 use cnm_kubernetes::routed::metrics::Metrics;
 use cnm_kubernetes::routed::{RoutedNode, metrics};
@@ -18,12 +17,13 @@ use fast_path::{FastPath, HostKind};
 use futures_util::StreamExt;
 use kube::Client;
 use model::Problem;
-use pod_routes::{NETWORK, Update};
+use pod_routes::Update;
 use system::log;
 use tokio::signal::unix::Signal;
 use tokio::time::{Instant, sleep_until};
 
 use crate::policy::{NodeState, PolicyThread};
+use crate::repairer::Repairer;
 use crate::{api, events};
 
 /// The pause between two rounds.
@@ -44,7 +44,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         })
         .unwrap_or_default();
     let mut node = RoutedNode::new(settings.clone())?;
-    let mut repairer = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
+    let mut repairer = Repairer::default();
     let policies = PolicyThread::start(settings)?;
     let _fast_path = FastPath::start(HostKind::KubernetesNode).context("start the thread of the fast path")?;
     let watch_nodes = || api::parse_nodes(policies.read_claims_from(api::watch_node_objects(client)));
@@ -72,7 +72,8 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
 
         policies.configure(node_state(&node));
         network_file::check_directories()?;
-        let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
+        let mut problems =
+            node.run_round(async |patch| api::patch_node(client, &settings.routed.node, patch).await).await;
         if let Some(mismatch) = node.directory_mismatch()
             && !reporter.logged_problems.contains(mismatch)
             && problems.contains(mismatch)

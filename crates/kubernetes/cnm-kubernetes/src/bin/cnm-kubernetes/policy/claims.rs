@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::Context;
 use cnm_kubernetes::api_watch::ApiEvent;
-use cnm_kubernetes::daemon::LastFailure;
 use cnm_kubernetes::policy::{CLAIMS_ANNOTATION, Claim, NodeClaims};
 use k8s_openapi::api::core::v1 as core;
 use kube::{Client, ResourceExt};
 use serde_json::json;
+use system::log;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -33,7 +32,7 @@ pub(super) fn read(event: &ApiEvent<core::Node>) -> Option<(String, NodeClaims)>
 
 /// Writes the `wanted` claims to the annotation of the Node `node`, again and again until `wanted` becomes `None`.
 pub(super) async fn publish(client: Client, node: String, mut wanted: watch::Receiver<Option<Vec<Claim>>>) {
-    let mut failure = LastFailure::default();
+    let mut last_error: Option<String> = None;
     loop {
         let claims = wanted.borrow_and_update().clone();
         let Some(claims) = claims else {
@@ -46,8 +45,14 @@ pub(super) async fn publish(client: Client, node: String, mut wanted: watch::Rec
         // The value `null` deletes the annotation.
         let text = (!claims.is_empty()).then(|| json!(claims).to_string());
         let patch = json!({"metadata": {"annotations": {CLAIMS_ANNOTATION: text}}});
-        let outcome = api::send_node_patch(&client, &node, patch).await;
-        failure.ok_or_log(outcome.context("cannot publish the addresses of this node's new pods"));
+        let error = api::send_node_patch(&client, &node, patch).await.err().map(|error| format!("{error:#}"));
+        // Log a repeated error only once.
+        if let Some(message) = &error
+            && error != last_error
+        {
+            log::warn(format!("cannot publish the addresses of this node's new pods: {message}; trying again"));
+        }
+        last_error = error;
         sleep(PAUSE).await;
     }
 }

@@ -128,7 +128,7 @@ async fn run(
     report: &watch::Sender<(Report, Instant)>,
 ) -> anyhow::Result<()> {
     let mut client = crate::api::connect()?;
-    let mut enforcer = Enforcer::new(&settings.node)?;
+    let mut enforcer = Enforcer::new(&settings.routed.node)?;
     let listener = listen().with_context(|| format!("listen at {SOCKET}"))?;
     let mut policies = api::watch(&client, Kind::Policy);
     let mut pods_and_namespaces = SelectAll::new();
@@ -136,7 +136,7 @@ async fn run(
     let mut next_check = Instant::now();
     let mut next_warning = Instant::now();
     let (wanted_claims, claim_receiver) = watch::channel(None::<Vec<Claim>>);
-    tokio::spawn(claims::publish(client.clone(), settings.node.clone(), claim_receiver));
+    tokio::spawn(claims::publish(client.clone(), settings.routed.node.clone(), claim_receiver));
 
     loop {
         let wanted = enforcer.claims_to_publish();
