@@ -46,7 +46,8 @@ pub fn run(driver: Driver) -> ExitCode {
 
 /// Runs the subcommand in `arguments`. Returns the JSON response, or `None` if the caller has nothing to print.
 fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
-    let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
+    // Ignore a write error: the driver must finish its rollback even if podman was killed.
+    let runtime = Runtime::from_environment().with_warning_handler(|warning| _ = writeln!(io::stderr(), "{warning}"));
     let runtime = runtime.with_engine_networks(networks::store::read_engine_network).with_chain_process();
     match arguments {
         ["info"] => Ok(Some(json!({"version": env!("CARGO_PKG_VERSION"), "api_version": API_VERSION}))),
@@ -60,10 +61,6 @@ fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
         }
         // `setup` and its child process print their responses themselves, so they return `None`.
         ["setup", netns] => {
-            block_signals()?;
-            second_process::start(&runtime, driver, netns, &read_input()?).map(|()| None)
-        }
-        [second_process::SETUP, netns] => {
             block_signals()?;
             second_process::setup(&runtime, driver, netns, &parse(&read_input()?)?).map(|()| None)
         }

@@ -101,15 +101,13 @@ pub struct Call<'a> {
     pub stdin: &'a [u8],
     /// The child's timeout and output limit.
     pub limits: Limits,
-    /// Whether the child keeps running when this process exits. Such a child also inherits the blocked signals.
-    pub outlives_parent: bool,
 }
 
 impl<'a> Call<'a> {
     /// Creates a call of `program` without arguments, input or timeout.
     #[must_use]
     pub fn new(program: &'a Path) -> Self {
-        Self { program, arguments: &[], variables: &[], stdin: &[], limits: Limits::default(), outlives_parent: false }
+        Self { program, arguments: &[], variables: &[], stdin: &[], limits: Limits::default() }
     }
 }
 
@@ -152,8 +150,8 @@ fn signal_name(number: i32) -> String {
 
 /// Runs a program and waits until it ends.
 ///
-/// The child runs in the namespaces of the calling thread. Unless [`Call::outlives_parent`] is set, the kernel kills
-/// the child as soon as that thread exits (`PR_SET_PDEATHSIG`).
+/// The child runs in the namespaces of the calling thread. The kernel kills the child as soon as that thread exits
+/// (`PR_SET_PDEATHSIG`).
 ///
 /// # Errors
 /// If the program cannot be started, or was killed because it exceeded a limit (`TimedOut`, `FileTooLarge`). A non-zero
@@ -172,8 +170,8 @@ pub fn run(call: &Call<'_>) -> io::Result<Output> {
 
 /// Blocks SIGINT, SIGHUP, SIGQUIT and SIGTERM, so that this process is not ended in the middle of a change.
 ///
-/// Children without `Call::outlives_parent` still receive these signals. So Ctrl-C ends such a child, and this process
-/// survives to remove what the child has created.
+/// The children of [`run`] still receive these signals. So Ctrl-C ends such a child, and this process survives to
+/// remove what the child has created.
 pub fn block_termination_signals() -> io::Result<()> {
     let signals = [Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGTERM];
     Ok(SigSet::from_iter(signals).thread_block()?)
@@ -188,7 +186,7 @@ pub(crate) fn start(call: &Call<'_>, stderr: Stdio) -> io::Result<Child> {
     let mut command = Command::new(call.program);
     command.args(call.arguments).envs(call.variables.iter().copied());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr);
-    let parent = (!call.outlives_parent).then(std::process::id);
+    let parent = Some(std::process::id());
     // SAFETY: the closure runs in the forked child before exec and makes four system calls. It neither allocates
     // nor takes a lock.
     unsafe { command.pre_exec(move || prepare_child(parent)) };
@@ -241,7 +239,7 @@ pub fn end_on_signals_as_init() {
 ///
 /// If a runtime ignores SIGCHLD, the plugins that it starts inherit this setting. The kernel would then discard the
 /// exit status of the plugin's children, and waiting for a child would fail.
-fn restore_sigchld() {
+pub(crate) fn restore_sigchld() {
     let mut current = std::mem::MaybeUninit::<libc::sigaction>::zeroed();
     // SAFETY: `sigaction` only writes the current action into `current`, which has the right type and size. All zeroes
     // are a valid value of that type. The default action runs no code of this process.
