@@ -96,13 +96,8 @@ impl Record {
         self.publications().flat_map(|publication| &publication.ports).map(|port| (port.protocol, port.port))
     }
 
-    /// Writes the record, unless its file has this content.
     pub(crate) fn write(&self) -> Result<(), KernelError> {
-        let name = file_name(&self.attachment.tag(), self.plugin);
-        let write = || {
-            let content = serde_json::to_vec(self)?;
-            if FILES.read(&name)?.is_some_and(|old| old == content) { Ok(()) } else { FILES.write(&name, &content) }
-        };
+        let write = || FILES.write(&file_name(&self.attachment.tag(), self.plugin), &serde_json::to_vec(self)?);
         write().map_err(file_error("write"))
     }
 }

@@ -162,7 +162,8 @@ impl Netlink {
         }))
     }
 
-    /// Sends a batch and returns one result for each message, in order. All messages must have [`flags::ACK`].
+    /// Sends a batch and returns one result for each message, in order. A message needs [`flags::ACK`], unless the
+    /// kernel answers it with exactly one object.
     ///
     /// Calls `each` for the objects that the kernel sends back ([`flags::ECHO`]).
     ///
@@ -175,6 +176,7 @@ impl Netlink {
     ) -> io::Result<Vec<Result<(), Refusal>>> {
         let mut replies: Vec<Option<Result<(), Refusal>>> = vec![None; batch.count()];
         let mut missing = replies.len();
+        let awaits_ack = Vec::from_iter(messages(&batch.bytes).map(|message| message.flags & flags::ACK != 0));
         self.send(batch)?;
 
         let mut has_received = true;
@@ -184,13 +186,17 @@ impl Netlink {
                 // outside the batch, this is a late reply to an earlier request, so ignore it.
                 let index = message.sequence.wrapping_sub(batch.first_sequence) as usize;
                 if index < replies.len() {
-                    match acknowledgement(&message) {
-                        Some(reply) => {
-                            if replies[index].replace(reply).is_none() {
-                                missing -= 1;
-                            }
+                    let mut reply = acknowledgement(&message);
+                    if reply.is_none() {
+                        each(message);
+                        if !awaits_ack[index] {
+                            reply = Some(Ok(()));
                         }
-                        None => each(message),
+                    }
+                    if let Some(reply) = reply
+                        && replies[index].replace(reply).is_none()
+                    {
+                        missing -= 1;
                     }
                 }
                 true

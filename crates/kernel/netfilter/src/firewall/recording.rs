@@ -34,18 +34,20 @@ impl HostFirewall {
         occasion: RecordOccasion,
     ) -> Result<(), KernelError> {
         let read_driver = || Record::read(attachment, PluginRules::Driver);
-        let (plugin, veth) = match recorder {
+        let (plugin, veth, old) = match recorder {
             Recorder::Chained(_) if intents.is_empty() => return Ok(()),
             Recorder::Chained(plugin) => {
                 let Some(driver) = read_driver()? else { return Ok(()) };
-                (plugin, driver.veth)
+                (plugin, driver.veth, Record::read(attachment, plugin)?)
             }
             Recorder::Driver { veth } => {
+                let old = if occasion == RecordOccasion::Add { None } else { read_driver()? };
+                let old = old.filter(|old| old.veth == veth);
                 // An earlier container with this id may have ended without cnm's DEL.
-                if occasion == RecordOccasion::Add || read_driver()?.is_none_or(|old| old.veth != veth) {
+                if old.is_none() {
                     records::delete(&attachment.tag(), &PLUGINS)?;
                 }
-                (PluginRules::Driver, veth)
+                (PluginRules::Driver, veth, old)
             }
         };
 
@@ -53,7 +55,6 @@ impl HostFirewall {
         let intents = to_recorded(intents);
         let omitted_in = self.omitted_in;
         let mut record = Record { attachment: attachment.clone(), plugin, veth, rank, intents, omitted_in };
-        let old = Record::read(attachment, plugin)?;
         let is_changed_add = |old: &Record| occasion == RecordOccasion::Add && old.intents != record.intents;
         record.rank = match (&old, occasion) {
             (Some(old), _) if !self.has_shared_port || !is_changed_add(old) => old.rank,
@@ -61,7 +62,9 @@ impl HostFirewall {
             _ if self.has_shared_port => choose_last_rank(&record)?,
             _ => rank,
         };
-        record.write()?;
+        if old.as_ref() != Some(&record) {
+            record.write()?;
+        }
         if let Some(handles) = self.complete_ruleset.take() {
             // Ignore the error: without the file, the next ADD reads the records again.
             let _ = FILES.write(COMPLETE_RULESET, handles.as_bytes());

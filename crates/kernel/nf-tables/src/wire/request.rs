@@ -73,16 +73,17 @@ impl Request<'_> {
     /// Appends the request's netlink message to `batch`.
     pub(super) fn write(&self, batch: &mut Batch) {
         match self {
-            Self::Table(table) => begin(batch, MessageType::GetTable, flags::ACK, *table),
+            Self::Table(table) => begin(batch, MessageType::GetTable, 0, *table),
             Self::Chain(table, name) => {
-                begin(batch, MessageType::GetChain, flags::ACK, *table);
+                begin(batch, MessageType::GetChain, 0, *table);
                 batch.text(NFTA_CHAIN_NAME, name);
             }
             Self::Set(set) => {
-                begin(batch, MessageType::GetSet, flags::ACK, set.table);
+                begin(batch, MessageType::GetSet, 0, set.table);
                 batch.text(NFTA_SET_NAME, set.name);
             }
             Self::Element(element) => {
+                // A range can be two elements, so only the acknowledgement marks the end of the reply.
                 begin(batch, MessageType::GetElement, flags::ACK, element.set.table);
                 element.write(batch, ElementPart::Key);
             }

@@ -25,8 +25,8 @@ use crate::wire::step::Step;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
-/// The maximum number of requests in one netlink batch. The kernel replies to each request with two datagrams, and the
-/// replies to the whole batch must fit into the socket's receive buffer (about 200 KiB).
+/// The maximum number of requests in one netlink batch. The kernel replies to each request with its own datagrams, and
+/// the replies to the whole batch must fit into the socket's receive buffer (about 200 KiB).
 const MAX_REQUESTS: usize = 32;
 
 /// The maximum number of attempts to list a set whose hash table the kernel is resizing.
@@ -117,7 +117,7 @@ impl Nft {
 
     fn ask_once(&mut self, requests: &[Request<'_>]) -> Result<View, KernelError> {
         let mut batch = self.socket.batch();
-        let first_sequence = batch.message(MessageType::GetGeneration.number(), flags::ACK, &header(0, 0));
+        let first_sequence = batch.message(MessageType::GetGeneration.number(), 0, &header(0, 0));
         requests.iter().for_each(|request| request.write(&mut batch));
 
         let mut view = View { generation: 0, replies: vec![Reply::Absent; requests.len()] };
