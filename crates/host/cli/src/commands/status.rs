@@ -97,7 +97,8 @@ fn summarize(findings: &Findings, probes: &Probes, style: Style) -> String {
     let closed = all_probes.filter(|probe| probe.is_finding()).count();
 
     let mut parts = Vec::new();
-    for (count, noun) in [(findings.warnings.len(), "warning"), (closed, "dropped probe")] {
+    let failed = findings.failed_checks.len();
+    for (count, noun) in [(findings.warnings.len(), "warning"), (closed, "dropped probe"), (failed, "failed check")] {
         match count {
             0 => {}
             1 => parts.push(format!("1 {noun}")),
@@ -231,10 +232,14 @@ fn scope_text(findings: &Findings, style: Style) -> String {
     if !findings.examined.is_empty() {
         text += &format!("{} {}\n", style.dim("examined:"), escape_control_characters(&findings.examined.join("; ")));
     }
-    for subject in &findings.not_examined {
-        text += &format!("{} {}\n", style.dim("not examined:"), escape_control_characters(subject));
-    }
+    // `findings_text` has the failed checks.
+    let skipped = findings.not_examined.iter().filter(|subject| !findings.failed_checks.contains(subject));
+    text.extend(skipped.map(|subject| not_examined_line(subject, style)));
     text
+}
+
+fn not_examined_line(subject: &str, style: Style) -> String {
+    format!("{} {}\n", style.dim("not examined:"), escape_control_characters(subject))
 }
 
 fn findings_text(snapshot: &HostSnapshot<'_>, findings: &Findings, style: Style) -> String {
@@ -242,5 +247,20 @@ fn findings_text(snapshot: &HostSnapshot<'_>, findings: &Findings, style: Style)
     let describe = |problem: &Problem| insert_names(snapshot, &problem.msg);
     let warnings = findings.warnings.iter().map(|warning| style.warning(&describe(warning), &warning.details));
     let problems = findings.problems.iter().map(|problem| style.problem(&describe(problem), &problem.details));
-    warnings.chain(problems).collect()
+    let failed_checks = findings.failed_checks.iter().map(|subject| not_examined_line(subject, style));
+    failed_checks.chain(warnings).chain(problems).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_failed_check_keeps_the_summary_from_saying_no_problems() {
+        let mut findings = Findings { not_examined: vec!["daemons: no /proc".into()], ..Findings::default() };
+        assert_eq!(summarize(&findings, &Probes::default(), Style::PLAIN), "no problems");
+
+        findings.failed_checks.clone_from(&findings.not_examined);
+        assert_eq!(summarize(&findings, &Probes::default(), Style::PLAIN), "1 failed check, see above");
+    }
 }

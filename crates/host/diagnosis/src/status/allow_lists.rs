@@ -52,7 +52,7 @@ pub(super) fn examine(findings: &mut Findings, scope: Scope<'_>, network: &Netwo
         match find_bypass(scope, &lists, saved) {
             Ok(None) => has_confined_container = true,
             Ok(Some(bypass)) => bypasses.push((name, bypass)),
-            Err(error) => findings.not_examined.push(format!("the other interfaces of {name}: {error}")),
+            Err(error) => findings.record_failure(&format!("the other interfaces of {name}"), &error),
         }
     }
 

@@ -51,6 +51,9 @@ pub struct Findings {
     pub examined: Vec<&'static str>,
     /// The subjects of the checks that were skipped, usually with the reason.
     pub not_examined: Vec<String>,
+    /// The entries of `not_examined` whose checks have ended with an error.
+    #[serde(skip)]
+    pub failed_checks: Vec<String>,
     /// The runtimes that would ignore a network's allow-lists, by the network's name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub allow_lists_ignored_by: BTreeMap<String, Vec<String>>,
@@ -89,7 +92,14 @@ impl Findings {
 
     /// Returns the value of `result`, or records in `not_examined` why `subject` could not be examined.
     pub(super) fn ok_or_record<T>(&mut self, subject: &str, result: Result<T, impl Into<Error>>) -> Option<T> {
-        result.map_err(|error| self.not_examined.push(format!("{subject}: {}", error.into()))).ok()
+        result.map_err(|error| self.record_failure(subject, &error.into())).ok()
+    }
+
+    /// Records that the check of `subject` has ended with `error`.
+    pub(super) fn record_failure(&mut self, subject: &str, error: &Error) {
+        let text = format!("{subject}: {error}");
+        self.not_examined.push(text.clone());
+        self.failed_checks.push(text);
     }
 
     /// Adds the warnings and problems that the probes have found.

@@ -27,7 +27,7 @@ pub(super) fn examine_services(findings: &mut Findings, networks: &[NetworkConfi
         let mut services = match read_services(network) {
             Ok(services) => services,
             Err(error) => {
-                findings.not_examined.push(format!("the services of network {network}, because {error}"));
+                findings.record_failure(&format!("the services of network {network}"), &error);
                 continue;
             }
         };

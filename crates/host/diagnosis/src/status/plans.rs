@@ -28,7 +28,7 @@ pub(super) fn examine(findings: &mut Findings, scope: Scope<'_>) {
         }
         match find_warnings(scope.runtime, saved, &saved_results) {
             Ok(warnings) => warnings.into_iter().for_each(|(network, warning)| findings.add_warning(&network, warning)),
-            Err(error) => findings.not_examined.push(format!("the networks of {}: {error}", name_or_sandbox(saved))),
+            Err(error) => findings.record_failure(&format!("the networks of {}", name_or_sandbox(saved)), &error),
         }
     }
 }
