@@ -39,6 +39,20 @@ fn entries_are_added_and_removed_and_the_rest_of_the_file_stays() {
 }
 
 #[test]
+fn two_lists_add_the_missing_plugin_once() {
+    let site = Site::new();
+    let bridge = json!({"type": "bridge", "bridge": "bare", "ipam": {"type": "host-local", "subnet": "10.97.0.0/24"}});
+    let file = "/etc/cni/net.d/bare.conflist";
+    site.write_file(file, json!({"cniVersion": "1.0.0", "name": "bare", "plugins": [bridge]}).to_string());
+
+    site.cnm("update bare -o allowTo=internet -o allowFrom=10.1.2.20");
+
+    let network: Value = serde_json::from_str(&site.read_file(file).unwrap()).unwrap();
+    let firewall = json!({"type": "firewall", "allowTo": ["internet"], "allowFrom": ["10.1.2.20"]});
+    assert_eq!(network["plugins"], json!([bridge, firewall]));
+}
+
+#[test]
 fn after_an_error_nothing_has_changed() {
     let site = Site::new();
     site.cnm("create -d macvlan -o parent=eth0 --subnet 10.96.0.0/24 lan");

@@ -133,9 +133,14 @@ fn set_key(runtime: &Runtime, network: &NetworkConfig, document: &mut Json, valu
     match member(document, &["plugins"]) {
         _ if indexes.is_empty() && value.text.is_none() => {}
         Some(Json::Array(plugins)) => {
+            // An earlier value may have added the plugin.
+            let plugin_type = Json::from(value.plugin);
+            if indexes.is_empty() {
+                indexes.extend(plugins.iter().positions(|plugin| plugin.values_of("type") == [&plugin_type]));
+            }
             if indexes.is_empty() {
                 indexes.push(plugins.len());
-                plugins.push(Json::Object(vec![("type".into(), value.plugin.into())]));
+                plugins.push(Json::Object(vec![("type".into(), plugin_type)]));
             }
             for index in indexes {
                 set(plugins.get_mut(index).ok_or_else(elsewhere)?, key, value.to_json());
