@@ -14,6 +14,9 @@ use crate::clock::now;
 use crate::formats::mac_string;
 use crate::message::{ClientMessage, Kind, Options, REQUESTED_ADDRESS, SERVER_ID, ServerMessage};
 
+/// The shortest time between two DHCPDISCOVERs. Without it, `-resendmax 0s` would flood the LAN.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+
 const BROADCAST: Mac = Mac([0xff; 6]);
 /// The size of the receive buffer: the usual Ethernet MTU.
 const MAX_PACKET: usize = 1500;
@@ -98,11 +101,11 @@ impl Client<'_> {
             discover.insert(REQUESTED_ADDRESS, address.octets().to_vec());
         }
 
-        let mut pause = Duration::from_secs(1);
+        let mut pause = MIN_PAUSE;
         let mut failure = io::ErrorKind::TimedOut;
         while Instant::now() < deadline {
             let next_attempt = (Instant::now() + pause).min(deadline);
-            pause = (pause * 2).min(timeouts.max_pause);
+            pause = (pause * 2).min(timeouts.max_pause).max(MIN_PAUSE);
             self.send(&self.message(Kind::Discover, start, &discover), BROADCAST)?;
             let is_offer = |offer: &ServerMessage| {
                 offer.kind == Kind::Offer && offer.server().is_some() && !offer.address.is_unspecified()

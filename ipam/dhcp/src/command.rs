@@ -121,10 +121,11 @@ fn duration(text: &str) -> Option<Duration> {
             "h" => 3600.0,
             _ => return None,
         };
-        total += Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
+        total = total.checked_add(Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?)?;
         rest = tail;
     }
-    (!text.is_empty()).then_some(total)
+    // Go counts nanoseconds in 64 bits. A longer time would overflow an `Instant`.
+    (!text.is_empty() && i64::try_from(total.as_nanos()).is_ok()).then_some(total)
 }
 
 #[cfg(test)]
@@ -155,6 +156,7 @@ mod tests {
         for (line, text) in [
             ("-pidfile", "-pidfile needs a value"),
             ("-timeout 10", "-timeout: expected a time like 10s, got \"10\""),
+            ("-timeout 9999999h", "-timeout: expected a time like 10s, got \"9999999h\""),
             ("-nonsense 1", "unknown argument -nonsense"),
             ("x", "unexpected argument x"),
         ] {
