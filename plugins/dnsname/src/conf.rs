@@ -2,6 +2,7 @@
 
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Command, Error, Request};
+use itertools::Itertools;
 use model::configuration::{NOMAD_SHORT_ID, container_name, is_deleting};
 use model::keys::dnsname as keys;
 use model::{EndpointMode, Readiness, RuntimeResolver, SHORT_ID_LENGTH, is_domain_name};
@@ -94,13 +95,7 @@ fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>,
     let allocation_names = nomad_names(request)?.iter().filter_map(|name| normalize_name(name)).collect();
     names.extend(with_domain(allocation_names, domain));
 
-    let mut unique = Vec::with_capacity(names.len());
-    for name in names {
-        if !unique.contains(&name) {
-            unique.push(name);
-        }
-    }
-    Ok(unique)
+    Ok(names.into_iter().unique().collect())
 }
 
 /// Returns `names`, followed by each name with `domain` appended.

@@ -145,7 +145,8 @@ impl GatewayRedirection {
 /// Closes an nf_tables socket in another thread. After rules or elements were deleted, close(2) blocks for 10 to 20 ms,
 /// which would delay DNS queries.
 fn close_in_background(nft: Nft) {
-    std::thread::spawn(move || drop(nft));
+    // Without a thread, the socket is closed here.
+    let _ = std::thread::Builder::new().spawn(move || drop(nft));
 }
 
 /// Describes the table for a resolver that listens on `port`. Without `clients`, the sets' elements are left out.

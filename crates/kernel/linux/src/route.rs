@@ -15,7 +15,7 @@ use nix::libc::{
     RTPROT_BOOT, RTPROT_KERNEL, RTPROT_UNSPEC,
 };
 
-use crate::rtnetlink::{AF_INET6, family, offset, read_table};
+use crate::rtnetlink::{AF_INET, AF_INET6, family, offset, read_table};
 use crate::sockets::Sockets;
 
 /// Length of `struct rtmsg`.
@@ -278,7 +278,12 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     let family = header[offset::FAMILY];
     let prefix_length = header[offset::DST_LEN];
     let scope = header[offset::SCOPE];
-    let unspecified = if family == AF_INET6 { IpAddr::from([0u8; 16]) } else { IpAddr::from([0u8; 4]) };
+    let unspecified = match family {
+        AF_INET => IpAddr::from([0u8; 4]),
+        AF_INET6 => IpAddr::from([0u8; 16]),
+        // A dump of all families also has the routes of MPLS and of multicast.
+        _ => return Vec::new(),
+    };
     let dst = attributes.find(RTA_DST).and_then(read_ip).unwrap_or(unspecified);
     let table = read_table(header, attributes);
     let Ok(dst) = IpNet::new(dst, prefix_length) else { return Vec::new() };

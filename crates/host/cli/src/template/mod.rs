@@ -29,7 +29,9 @@ const DEFAULT_COLUMNS: &str = "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}";
 /// Regular expressions and their replacements, which are applied to a template's text before it is parsed.
 ///
 /// For example, `.Created.Unix` becomes `(timeUnix .Created)`.
-const REPLACEMENTS: [(&str, &str); 4] = [
+const REPLACEMENTS: [(&str, &str); 5] = [
+    // The template engine needs the keyword `call` to invoke a function that is stored in a field.
+    (r#"((?:\$\w*)?\.Label ["`])"#, "call $1"),
     (r"((?:\$\w*)?\.Created)\.Unix\b", "(timeUnix $1)"),
     (r"((?:\$\w*)?\.Created)\.Format\b", "timeFormat $1"),
     (r"json\s+((?:\$\w*)?\.Created)\b", "json (timeRFC3339 $1)"),
@@ -62,12 +64,6 @@ impl Format {
         };
         // Expand `\t` and `\n`, which a shell passes literally inside single quotes.
         let text = if text == "json" { "{{json .}}".into() } else { text.replace("\\t", "\t").replace("\\n", "\n") };
-        // Rewrite `.Label "KEY"` to `call .Label "KEY"`, and `$.Label "KEY"` to `call $.Label "KEY"`. The template
-        // engine needs the keyword `call` to invoke a function that is stored in a field.
-        let text = text
-            .replace(".Label \"", "call .Label \"")
-            .replace(".Label `", "call .Label `")
-            .replace("$call ", "call $");
         let replacements = REPLACEMENTS.iter().filter_map(|(pattern, new)| Some((Regex::new(pattern).ok()?, *new)));
         let text = replacements.fold(text, |text, (pattern, new)| pattern.replace_all(&text, new).into_owned());
         let parse = |missing_key| {
@@ -257,6 +253,7 @@ mod tests {
             ("{{join (split .Name \"a\") \"-\"}}", "web\nd-t-b-se\n"),
             ("{{.Label \"com.example.my-team\"}}|{{$.Label \"x\"}}|{{upper (.Label \"x\")}}", "a,b||\na,b||\n"),
             ("{{.Labels.team}} {{.Labels.x}} {{index .Labels \"x\"}}", "shop <no value> \nshop <no value> \n"),
+            ("{{$n := .}}{{$n.Label \"com.example.my-team\"}}", "a,b\na,b\n"),
             ("{{truncate .ID 4}}", "4b5e\n4b5e\n"),
             (
                 "table {{.ID}}\\t{{.Label \"com.example.my-team\"}}",

@@ -19,6 +19,8 @@ use system::user_namespace::{netns_inode, run_path};
 use super::host::HostFirewall;
 use crate::foreign::settings::{FILE, FirewallSettings, ROUTE_BETWEEN_INTERFACES};
 use crate::iptables::nf_tables_variant::nft_table;
+use crate::iptables::programs::has_legacy_table;
+use crate::iptables::tables::NAT;
 
 const DIRECTORY: &str = "/run/cnm-forwarding";
 const CHAIN: &str = "forward";
@@ -114,8 +116,7 @@ impl HostFirewall {
 
     /// Whether a chain may redirect other machines' connections (DNAT), which then need IP forwarding.
     pub fn may_redirect_connections(&mut self) -> Result<bool, KernelError> {
-        let legacy_tables = ["ip", "ip6"].map(|family| fs::read_to_string(format!("/proc/net/{family}_tables_names")));
-        if legacy_tables.iter().flatten().any(|names| names.lines().any(|name| name == "nat")) {
+        if has_legacy_table(Family::V4, NAT)? || has_legacy_table(Family::V6, NAT)? {
             return Ok(true);
         }
         let Some(nft) = self.nft()? else { return Ok(false) };

@@ -43,7 +43,10 @@ impl Tunnels {
     ///
     /// `underlay` is this host's underlay address, and `port` the UDP port of the agent. The device uses `port + 1`.
     pub(crate) fn open(id: HostId, underlay: IpAddr, port: u16) -> Result<Self, KernelError> {
-        let mut device = Device::open(wireguard_address(id), SocketAddr::new(underlay, port.wrapping_add(1)))?;
+        let no_port =
+            || KernelError::other("choose WireGuard's port", "no port follows 65535; lower the agent's `port`");
+        let endpoint = SocketAddr::new(underlay, port.checked_add(1).ok_or_else(no_port)?);
+        let mut device = Device::open(wireguard_address(id), endpoint)?;
         let (_, peers) = device.restore()?;
         device.send_keepalives(&peers)?;
         Ok(Self { id, device, planner: Planner::default(), started: Instant::now() })

@@ -85,8 +85,8 @@ impl Caller {
     }
 
     fn flags(&self, name: &str) -> impl Iterator<Item = &str> {
-        self.arguments.windows(2).filter_map(move |pair| match pair[0].strip_prefix(name)? {
-            "" => Some(pair[1].as_str()),
+        self.arguments.iter().enumerate().filter_map(move |(index, word)| match word.strip_prefix(name)? {
+            "" => self.arguments.get(index + 1).map(String::as_str),
             rest => rest.strip_prefix('='),
         })
     }
@@ -109,6 +109,7 @@ mod tests {
     fn a_flag_has_its_value_in_the_same_or_the_next_word() {
         assert_eq!(caller("--root /srv/a network create").flag("--root"), Some("/srv/a"));
         assert_eq!(caller("--root=/srv/a network create").flag("--root"), Some("/srv/a"));
+        assert_eq!(caller("network create web --root=/srv/a").flag("--root"), Some("/srv/a"));
         assert_eq!(caller("run --rootfs /srv/a sh").flag("--root"), None);
     }
 
