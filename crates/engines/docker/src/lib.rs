@@ -56,7 +56,7 @@ pub fn run() -> ExitCode {
 
 fn serve() -> Result<(), Error> {
     let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
-    let runtime = runtime.with_engine_networks(networks::store::read_engine_network);
+    let runtime = runtime.with_engine_networks(networks::store::read_engine_network).with_chain_process();
     let failed = |error: io::Error| Error::new(Code::Io, format!("cannot communicate with Docker: {error}"));
     let connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
     // stdin is not a socket if a user has started the driver by hand.

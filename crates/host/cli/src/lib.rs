@@ -143,8 +143,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             run_batched(runtime, |runtime| commands::graph::graph(runtime, &arguments, style))
         }
         NetworkCommand::Exists { network } => network::exists(runtime, &network),
-        NetworkCommand::Connect(arguments) => connect::connect(runtime, arguments, style),
-        NetworkCommand::Disconnect(arguments) => connect::disconnect(runtime, arguments, style),
+        NetworkCommand::Connect(arguments) => connect::connect(&runtime.with_chain_process(), arguments, style),
+        NetworkCommand::Disconnect(arguments) => connect::disconnect(&runtime.with_chain_process(), arguments, style),
         NetworkCommand::Del(arguments) => connect::del(runtime, arguments, style),
         NetworkCommand::Check(arguments) => {
             require_root()?;

@@ -96,8 +96,8 @@ impl Runtime {
 
     /// Lets cnm's plugins share one process for each ADD and DEL, which is faster.
     #[must_use]
-    pub fn with_chain_process(self) -> Self {
-        Self { has_chain_process: true, ..self }
+    pub fn with_chain_process(&self) -> Self {
+        Self { has_chain_process: true, ..self.clone() }
     }
 
     /// Reports that something is wrong, although the action continues.

@@ -1,5 +1,5 @@
-//! Chain mode (`PLUGIN --chain`), in which one process answers the calls of all plugins of one ADD or DEL. podman's
-//! driver uses it, because starting a process for each plugin takes longer than most plugins.
+//! Chain mode (`PLUGIN --chain`), in which one process answers the calls of all plugins of one ADD or DEL. The engines'
+//! drivers and `cnm connect` use it, because starting a process for each plugin takes longer than most plugins.
 //!
 //! The `CNI_*` variables are in the environment, as usual. A request is two lines on stdin: the plugin's path, and the
 //! configuration. The reply is as in [batch mode](crate::batch).
