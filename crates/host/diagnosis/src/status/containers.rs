@@ -21,6 +21,7 @@ use networks::connect::held_ports::{self, HeldPort};
 use networks::repair::{Outcome, Unsaved, repair_with_unsaved};
 use networks::store::attachments::Attachments;
 use system::message::and_more;
+use system::user_namespace::is_in_user_namespace;
 
 use super::findings::Findings;
 use super::routes::{self, HostRouting};
@@ -250,9 +251,15 @@ fn examine_ports_of_exited_containers(
 ///
 /// These containers are found by the links that cnm's plugins have created for them.
 pub(super) fn record_unsaved_as_not_examined(findings: &mut Findings, scope: Scope<'_>) {
+    const SUBJECT: &str = "containers without a saved result";
     let host = Linux::open(None).map_err(Error::from);
     let connected = host.and_then(|mut host| lifecycle::connected_endpoints(&mut host, scope.only_network));
-    let Some(mut connected) = findings.ok_or_record("containers without a saved result", connected) else { return };
+    let mut connected = match connected {
+        Ok(connected) => connected,
+        // A host in a user namespace cannot list the namespace at the other end of its uplink.
+        Err(error) if is_in_user_namespace() => return findings.record_skip(SUBJECT, &error),
+        Err(error) => return findings.record_failure(SUBJECT, &error),
+    };
     let saved_interfaces =
         BTreeSet::from_iter(scope.attachments.all().iter().map(|saved| (&saved.id.container, &saved.id.ifname)));
     connected.retain(|attachment| !saved_interfaces.contains(&(&attachment.container, &attachment.ifname)));

@@ -42,8 +42,9 @@ pub(super) fn examine_docker_policy(findings: &mut Findings) {
 /// Those versions are recognised by their rule `-A FORWARD -o BRIDGE -j DOCKER`. Docker 28 has no such rule, and does
 /// not rely on the policy: its chain `DOCKER` drops packets to unpublished ports.
 fn accepts_unpublished_ports() -> Result<bool, Error> {
-    // Run plain `iptables`, as Docker does, be it `iptables-nft` or `iptables-legacy`.
-    let rules = programs::run(&programs::find("iptables", "iptables")?, &["-w", "-S"], "")?;
+    // Run plain `iptables`, as Docker does, be it `iptables-nft` or `iptables-legacy`. Without it, Docker has no rule.
+    let Ok(iptables) = programs::find("iptables", "iptables") else { return Ok(false) };
+    let rules = programs::run(&iptables, &["-w", "-S"], "")?;
     let has_bridge = rules.lines().any(|rule| rule.starts_with("-A FORWARD -o ") && rule.ends_with(" -j DOCKER"));
     Ok(has_bridge && !HostFirewall::new(linux::is_own_address).has_iptables_default_drop(Family::V4)?)
 }

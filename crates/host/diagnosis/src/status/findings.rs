@@ -95,6 +95,11 @@ impl Findings {
         result.map_err(|error| self.record_failure(subject, &error.into())).ok()
     }
 
+    /// Records that this host cannot run the check of `subject`, which is no fault.
+    pub(super) fn record_skip(&mut self, subject: &str, reason: &Error) {
+        self.not_examined.push(format!("{subject}: {reason}"));
+    }
+
     /// Records that the check of `subject` has ended with `error`.
     pub(super) fn record_failure(&mut self, subject: &str, error: &Error) {
         let text = format!("{subject}: {error}");

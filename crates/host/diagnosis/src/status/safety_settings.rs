@@ -13,6 +13,7 @@ use networks::default_drop::ufw_rules::OverridableRules;
 use networks::properties::has_family;
 use networks::store::podman::find_wrong_parent;
 use system::message::quote;
+use system::programs;
 
 use super::findings::Findings;
 use crate::probes::Coverage;
@@ -44,7 +45,13 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], cover
             Err(error.into())
         }
     };
-    findings.ok_or_record("ufw's source restrictions", checked);
+    const SUBJECT: &str = "ufw's source restrictions";
+    match checked {
+        // cnm's pod has no iptables.
+        Err(error) if programs::find("iptables", "iptables").is_err() => findings.record_skip(SUBJECT, &error),
+        Err(error) => findings.record_failure(SUBJECT, &error),
+        Ok(()) => {}
+    }
 }
 
 /// Returns a message if the host has an address on a network's bridge, although its gateway mode is `isolated`. The
