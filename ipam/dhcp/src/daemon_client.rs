@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cni_protocol::json::{Json, Node};
-use cni_protocol::{Code, Error, Request};
+use cni_protocol::{Code, Error, Request, print_to_stderr};
 use model::keys::dhcp as keys;
 use system::daemon::Daemon;
 use system::programs::is_own_daemon;
@@ -66,7 +66,9 @@ impl<'a> DaemonClient<'a> {
                         return Err(error);
                     }
                     // DEL must succeed, so that the container can stop. The lease expires on the DHCP server.
-                    eprintln!("warning: the DHCP lease was not released, and will expire on the server: {error}");
+                    print_to_stderr(format!(
+                        "warning: the DHCP lease was not released, and will expire on the server: {error}"
+                    ));
                     return parse_response("{}");
                 }
                 Ok(response) => return parse_response(&response),

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::net::IpAddr;
 
-use cni_protocol::Request;
+use cni_protocol::{Request, print_to_stderr};
 use model::configuration::NAME_KEYS;
 use system::file::Durability;
 
@@ -157,7 +157,7 @@ impl Holders {
         match store.read_holders() {
             Ok(content) => Self::parse(&content, store),
             Err(error) => {
-                eprintln!("warning: the container may not get its earlier address back: {error}");
+                print_to_stderr(format!("warning: the container may not get its earlier address back: {error}"));
                 Self { is_incomplete: true, ..Self::default() }
             }
         }

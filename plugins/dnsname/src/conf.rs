@@ -1,7 +1,7 @@
 //! Parses the configuration of the plugin `dnsname`, and collects the container's DNS names.
 
 use cni_protocol::json::{Json, Node};
-use cni_protocol::{Command, Error, Request};
+use cni_protocol::{Command, Error, Request, print_to_stderr};
 use itertools::Itertools;
 use model::configuration::{NOMAD_SHORT_ID, container_name, is_deleting};
 use model::keys::dnsname as keys;
@@ -84,7 +84,9 @@ fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>,
     for name in requested_names {
         match normalize_name(&name) {
             Some(name) => names.push(name),
-            None if request.command == Command::Add => eprintln!("warning: {name:?} is not resolved: {VALID_NAMES}"),
+            None if request.command == Command::Add => {
+                print_to_stderr(format!("warning: {name:?} is not resolved: {VALID_NAMES}"))
+            }
             None => {}
         }
     }

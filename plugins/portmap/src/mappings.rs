@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use cni_protocol::json::Node;
-use cni_protocol::{Command, Error, Request, STRICT_PORTS};
+use cni_protocol::{Command, Error, Request, STRICT_PORTS, print_to_stderr};
 use ipnet::IpNet;
 use model::keys::portmap as keys;
 use model::{Family, PublishedPort};
@@ -49,7 +49,7 @@ impl OnUnusablePort {
     pub(crate) fn report(self, error: Error) -> Result<(), Error> {
         match self {
             Self::Refuse => return Err(error),
-            Self::Warn => eprintln!("warning: not published: {error}"),
+            Self::Warn => print_to_stderr(format!("warning: not published: {error}")),
             Self::Ignore => {}
         }
         Ok(())

@@ -2,7 +2,7 @@
 //! overrides the top-level keys.
 
 use cni_protocol::json::{Json, Node};
-use cni_protocol::{Command, Error, Request};
+use cni_protocol::{Command, Error, Request, print_to_stderr};
 use ipnet::IpNet;
 use model::Attributes;
 use model::configuration::{MacSource, is_deleting, mtu, wanted_mac};
@@ -62,7 +62,9 @@ fn select_allowed<'a>(request: &Request, entries: Vec<SysctlEntry<'a>>) -> Resul
     for entry in entries {
         match allowed_sysctls.check(entry.key) {
             Ok(()) => allowed.push(entry),
-            Err(error) if request.is_repair => eprintln!("warning: a repair does not set this sysctl: {}", error.msg),
+            Err(error) if request.is_repair => {
+                print_to_stderr(format!("warning: a repair does not set this sysctl: {}", error.msg))
+            }
             Err(error) => return Err(error),
         }
     }

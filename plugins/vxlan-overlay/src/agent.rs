@@ -13,7 +13,7 @@ use std::time::SystemTime;
 
 use agent_protocol::{AdmitRequest, CONFIG_FILE, EMPTY_SANDBOX_PREFIX, Request as AgentRequest, SavedTunnel};
 use cni_protocol::json::{Json, Node};
-use cni_protocol::{Code, Command, Error, Request};
+use cni_protocol::{Code, Command, Error, Request, print_to_stderr};
 use ipnet::IpNet;
 use model::keys::vxlan_overlay as keys;
 use model::{Context, LinkName, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK};
@@ -220,7 +220,7 @@ fn report_missing_agent(request: &Request, context: &Context<'_>, reason: &io::E
         }
         Command::Add if !request.container_id.as_str().starts_with(EMPTY_SANDBOX_PREFIX) => {
             let msg = format!("overlay-agent does not answer ({reason}): other hosts do not see this container yet");
-            eprintln!("{}", add_agent_advice(request, context, Error::new(Code::LimitedConnectivity, msg)));
+            print_to_stderr(add_agent_advice(request, context, Error::new(Code::LimitedConnectivity, msg)));
             Ok(())
         }
         Command::Add | Command::Check | Command::Del | Command::Gc | Command::Status | Command::Version => Ok(()),

@@ -20,7 +20,7 @@ mod tests;
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
 
-use cni_protocol::{Code, Error};
+use cni_protocol::{Code, Error, print_to_stderr};
 use cni_runtime::runtime::Runtime;
 use dns_servers::Inspection;
 use messages::parse;
@@ -46,8 +46,7 @@ pub fn run(driver: Driver) -> ExitCode {
 
 /// Runs the subcommand in `arguments`. Returns the JSON response, or `None` if the caller has nothing to print.
 fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
-    // Ignore a write error: the driver must finish its rollback even if podman was killed.
-    let runtime = Runtime::from_environment().with_warning_handler(|warning| _ = writeln!(io::stderr(), "{warning}"));
+    let runtime = Runtime::from_environment().with_warning_handler(|warning| print_to_stderr(warning));
     let runtime = runtime.with_engine_networks(networks::store::read_engine_network).with_chain_process();
     match arguments {
         ["info"] => Ok(Some(json!({"version": env!("CARGO_PKG_VERSION"), "api_version": API_VERSION}))),

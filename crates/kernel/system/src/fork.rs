@@ -20,7 +20,8 @@ pub enum Role {
     Parent(Output),
 }
 
-/// Forks this process, which must have a single thread. The child outlives the parent, and inherits its blocked signals.
+/// Forks this process, which must have a single thread. The child outlives the parent, and inherits its blocked
+/// signals.
 pub fn supervise() -> io::Result<Role> {
     restore_sigchld();
     let (mut reader, writer) = io::pipe()?;

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use fs2::FileExt;
-use model::{AttachmentId, KernelError, KernelNames, LockMode, OwnerTag, network_group};
+use model::{AttachmentId, KernelError, KernelNames, LockMode, OwnerTag, network_group, print_to_stderr};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use nix::sys::signal::{SaFlags, SigAction, SigEvent, SigHandler, SigSet, SigevNotify, Signal, sigaction};
@@ -299,10 +299,10 @@ fn open(path: &str) -> Result<File, KernelError> {
         && error.kind() == io::ErrorKind::ReadOnlyFilesystem
         && let Ok(file) = fs::create_dir_all(FALLBACK_DIRECTORY).and_then(|()| options.open(&fallback_path))
     {
-        eprintln!(
+        print_to_stderr(format!(
             "warning: /run is read-only, so this process locks {fallback_path} instead of {path}; make /run \
              writable for the runtime, so that all plugins share one lock"
-        );
+        ));
         return Ok(file);
     }
     opened.map_err(|error| KernelError::io(format!("open {path}"), &error))

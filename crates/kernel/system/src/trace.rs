@@ -4,6 +4,8 @@
 use std::fmt::Display;
 use std::time::Instant;
 
+use model::print_to_stderr;
+
 /// A stopwatch for one change to the system, such as adding a route or running a program. It measures and prints the
 /// duration only if the environment variable `CNM_TRACE` is set.
 #[derive(Debug, Clone, Copy)]
@@ -18,17 +20,16 @@ impl Trace {
     }
 
     /// Prints `changes` and the time that they took together. Call this after they have been applied.
-    #[expect(clippy::print_stderr, reason = "CNM_TRACE asks for it")]
     pub fn print<T: Display>(self, changes: impl IntoIterator<Item = T>) {
         let Some(start) = self.0 else { return };
         let milliseconds = start.elapsed().as_secs_f64() * 1000.0;
         let mut changes = changes.into_iter();
         if let Some(first) = changes.next() {
-            eprintln!("{milliseconds:8.3} ms  {first}");
+            print_to_stderr(format!("{milliseconds:8.3} ms  {first}"));
         }
         // The remaining changes get a ditto mark in place of the duration.
         for change in changes {
-            eprintln!("        \"     {change}");
+            print_to_stderr(format!("        \"     {change}"));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The CNI protocol between a container runtime and a plugin, versions 0.1.0 to 1.1.0.
 //!
-//! This crate opens no file, starts no process and makes no system call. The crate `plugin-process` reads stdin, prints
-//! the reply and executes other plugins.
+//! This crate opens no file and starts no process. The crate `plugin-process` reads stdin, prints the reply and
+//! executes other plugins.
 
 #![forbid(unsafe_code)]
 
@@ -19,6 +19,7 @@ mod protocol;
 mod quote;
 mod request;
 mod result;
+mod stderr;
 mod version;
 mod version_check;
 
@@ -32,4 +33,5 @@ pub use protocol::{
     RECORDS_INTACT, REFERENCE_VERSION, Reply, STRICT_PORTS, respond,
 };
 pub use result::{AddResult, Dns, Interface, Ip, Route};
+pub use stderr::print_to_stderr;
 pub use version::Version;

@@ -32,7 +32,7 @@ pub use addressing::host_subnet::{default_host_prefix, other_host_subnets, prefe
 pub use addressing::ingress::{IngressTarget, ingress_address, ingress_addresses, ingress_subnet, is_ingress_address};
 pub use addressing::mac::Mac;
 pub use addressing::padded_subnet::parse_padded_subnet;
-pub use cni_protocol::AttachmentId;
+pub use cni_protocol::{AttachmentId, print_to_stderr};
 pub use description::chained::{Adjustment, Chained, Cleanup};
 pub use description::driver::{
     Context, Driver, Endpoint, EndpointLinks, ExistingLinks, Isolation, Join, LinkLifetime, Need, Network,

@@ -129,3 +129,17 @@ fn ports_that_a_network_cannot_have_are_left_out_with_a_warning() {
     assert_eq!(added.stderr.matches("warning: not published").count(), 3, "{}", added.stderr);
     assert_eq!([8080, 8081, 8082].map(|port| outside.query_tcp((UPLINK[0], port)).is_some()), [true, false, false]);
 }
+
+#[test]
+fn a_warning_that_cannot_be_written_does_not_stop_the_add() {
+    let (host, web) = (Host::new(), Conf::bridge("web").subnet("10.1.1.0/24").with_nat());
+    let outside = host.outside();
+    let (pod, result) = host.attach(&web, "pod");
+    let _server = pod.echo_on(80);
+    host.write_file("/run/full-stderr", "exec \"$@\" 2>/dev/full");
+    let conf = portmap(&web, &[at("::", 8082, 80), at("", 8080, 80)]).prev_result(&result);
+
+    host.call("ADD", &conf, &pod).with_wrapper("/bin/sh /run/full-stderr").run().succeeds();
+
+    assert!(outside.query_tcp((UPLINK[0], 8080)).is_some());
+}
