@@ -13,8 +13,8 @@ use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use networks::new_network::Driver;
 use serde_json::Value;
-use system::fork::{Role, supervise};
 use system::process::Output;
+use system::process::fork::{Role, supervise};
 
 use crate::container;
 use crate::messages::{Request, parse};

@@ -4,7 +4,6 @@
 //! |---|---|
 //! | [`process`] | starts a program and waits until it ends, with a timeout |
 //! | [`coprocess`] | keeps a child process running, to send it many requests |
-//! | [`fork`] | continues this process in a child, and waits for its output |
 //! | [`grace_period`] | lets a process exit without waiting for the kernel's RCU grace periods |
 //! | [`programs`] | finds and runs programs of other packages, for example iptables |
 //! | [`daemon`] | starts a daemon; lets it execute its new binary after an upgrade |
@@ -28,7 +27,6 @@ pub mod coprocess;
 pub mod daemon;
 pub mod docker_start;
 pub mod file;
-pub mod fork;
 pub mod grace_period;
 pub mod lock;
 pub mod log;

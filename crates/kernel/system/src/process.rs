@@ -8,6 +8,8 @@
 //! (pidfd_open(2)) together with the pipes. Kernels before 5.3 have no pidfd, so there `run` does wait until stdout and
 //! stderr are closed.
 
+pub mod fork;
+
 use std::ffi::{CStr, OsStr, OsString};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -239,7 +241,7 @@ pub fn end_on_signals_as_init() {
 ///
 /// If a runtime ignores SIGCHLD, the plugins that it starts inherit this setting. The kernel would then discard the
 /// exit status of the plugin's children, and waiting for a child would fail.
-pub(crate) fn restore_sigchld() {
+fn restore_sigchld() {
     let mut current = std::mem::MaybeUninit::<libc::sigaction>::zeroed();
     // SAFETY: `sigaction` only writes the current action into `current`, which has the right type and size. All zeroes
     // are a valid value of that type. The default action runs no code of this process.

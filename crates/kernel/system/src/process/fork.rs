@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::unistd::{ForkResult, dup2_stdout, fork};
 
-use crate::process::{Output, restore_sigchld};
+use super::{Output, restore_sigchld};
 
 /// The process in which [`supervise`] has returned.
 #[derive(Debug)]
