@@ -31,7 +31,7 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
 pub use clean_up::is_forgotten;
-use cni_protocol::{Code, Error};
+use cni_protocol::{Code, Error, print_to_stderr};
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
 pub use container::{Containers, catch_up};
@@ -55,7 +55,7 @@ pub fn run() -> ExitCode {
 }
 
 fn serve() -> Result<(), Error> {
-    let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
+    let runtime = Runtime::from_environment().with_warning_handler(|warning| print_to_stderr(warning));
     let runtime = runtime.with_engine_networks(networks::store::read_engine_network).with_chain_process();
     let failed = |error: io::Error| Error::new(Code::Io, format!("cannot communicate with Docker: {error}"));
     let connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);

@@ -20,7 +20,7 @@ use std::slice::from_ref;
 use std::sync::Once;
 
 use arguments::{Command, NetworkCommand, RepairArguments, SandboxCommand};
-use cni_protocol::{Code, Error, Version};
+use cni_protocol::{Code, Error, Version, print_to_stderr};
 use cni_runtime::runtime::Runtime;
 use commands::{cluster, connect, install, network, overlay, prune, repair, sandbox, status, uninstall, upgrade};
 use docker_driver::Containers;
@@ -53,7 +53,7 @@ pub fn run(units: &[(&str, &str)]) -> ExitCode {
 
 fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error> {
     let runtime = Runtime::from_environment()
-        .with_warning_handler(|warning| eprintln!("{}", escape_control_characters(warning)))
+        .with_warning_handler(|warning| print_to_stderr(escape_control_characters(warning)))
         .with_engine_networks(networks::store::read_engine_network);
     let style = Style::for_stream(&io::stdout());
     rootless::enter_namespaces(&runtime, &command)?;

@@ -1,5 +1,5 @@
-//! Chain mode (`PLUGIN --chain`), in which one process answers the calls of all plugins of one ADD or DEL. The engines'
-//! drivers and `cnm connect` use it, because starting a process for each plugin takes longer than most plugins.
+//! Chain mode, in which one process answers the calls of all plugins of one ADD or DEL. The engines' drivers and
+//! `cnm connect` use it, because starting a process for each plugin takes longer than most plugins.
 //!
 //! The `CNI_*` variables are in the environment, as usual. A request is two lines on stdin: the plugin's path, and the
 //! configuration. The reply is as in [batch mode](crate::batch).
@@ -13,9 +13,9 @@ use cni_protocol::{Error, Plugin, Reply, respond};
 use crate::batch::write_reply;
 use crate::file_name::select_plugin;
 
-/// The command-line argument that selects chain mode.
-pub const CHAIN_ARGUMENT: &str = "--chain";
-/// The line that the process prints first. A binary without chain mode exits instead.
+/// The command-line arguments that select chain mode. A binary without chain mode prints its version, and no error.
+pub const CHAIN_ARGUMENTS: [&str; 2] = ["--version", "--chain"];
+/// The line that the process prints first.
 pub const CHAIN_GREETING: &str = "ready";
 
 /// Answers requests until stdin ends.

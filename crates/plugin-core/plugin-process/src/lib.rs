@@ -20,7 +20,7 @@ mod serve;
 
 pub use batch::BATCH_ARGUMENT;
 pub use call::{ask_overlay_agent, find_lan_user};
-pub use chain::{CHAIN_ARGUMENT, CHAIN_GREETING};
+pub use chain::{CHAIN_ARGUMENTS, CHAIN_GREETING};
 pub use chained_plugin::ChainedPlugin;
 pub use file_name::select_plugin;
 pub use network_plugin::{NetworkPlugin, read_driver};

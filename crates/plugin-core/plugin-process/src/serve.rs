@@ -9,7 +9,7 @@ use cni_protocol::{Code, Error, MAX_INPUT, Plugin, Reply, respond};
 use model::keys;
 
 use crate::batch::{BATCH_ARGUMENT, serve_batch};
-use crate::chain::{CHAIN_ARGUMENT, serve_chain};
+use crate::chain::{CHAIN_ARGUMENTS, serve_chain};
 use crate::file_name::{ALIASES, select_plugin};
 
 /// Serves one call of `plugin`. Returns the exit status for `main`.
@@ -39,13 +39,13 @@ pub fn serve_by_name(plugins: &[&dyn Plugin]) -> ExitCode {
     let mut arguments = std::env::args_os();
     let started_as = PathBuf::from(arguments.next().unwrap_or_default());
     let names: Vec<&str> = plugins.iter().map(|plugin| plugin.name()).chain(ALIASES.map(|(alias, _)| alias)).collect();
-    match arguments.next() {
-        Some(argument) if argument == "--plugins" => return print(&Reply::success(names.join("\n") + "\n")),
-        Some(argument) if argument == CHAIN_ARGUMENT => {
-            report_panics();
-            return serve_chain(plugins, variable).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
-        }
-        _ => {}
+    let arguments = Vec::from_iter(arguments);
+    if arguments.first().is_some_and(|argument| argument == "--plugins") {
+        return print(&Reply::success(names.join("\n") + "\n"));
+    }
+    if arguments == CHAIN_ARGUMENTS {
+        report_panics();
+        return serve_chain(plugins, variable).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
 
     let selected = select_plugin(&names[..plugins.len()], &started_as);

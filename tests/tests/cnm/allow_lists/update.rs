@@ -42,7 +42,7 @@ fn entries_are_added_and_removed_and_the_rest_of_the_file_stays() {
 fn two_lists_add_the_missing_plugin_once() {
     let site = Site::new();
     let bridge = json!({"type": "bridge", "bridge": "bare", "ipam": {"type": "host-local", "subnet": "10.97.0.0/24"}});
-    let file = "/etc/cni/net.d/bare.conflist";
+    let file = "/run/conf/bare.conflist";
     site.write_file(file, json!({"cniVersion": "1.0.0", "name": "bare", "plugins": [bridge]}).to_string());
 
     site.cnm("update bare -o allowTo=internet -o allowFrom=10.1.2.20");

@@ -1,9 +1,9 @@
-//! Runs all of cnm's plugins of one ADD or DEL in one process ([`CHAIN_ARGUMENT`]).
+//! Runs all of cnm's plugins of one ADD or DEL in one process ([`CHAIN_ARGUMENTS`]).
 
 use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
-use plugin_process::{CHAIN_ARGUMENT, CHAIN_GREETING};
+use plugin_process::{CHAIN_ARGUMENTS, CHAIN_GREETING};
 use serde_json::Value;
 use system::coprocess::Coprocess;
 use system::process::Call;
@@ -54,6 +54,6 @@ fn start(program: &Path, variables: &[(&str, &str)]) -> Option<Coprocess> {
     if !is_binary(program) {
         return None;
     }
-    let mut process = Coprocess::start(&Call { arguments: &[CHAIN_ARGUMENT], variables, ..Call::new(program) }).ok()?;
+    let mut process = Coprocess::start(&Call { arguments: &CHAIN_ARGUMENTS, variables, ..Call::new(program) }).ok()?;
     (process.ask("").ok()? == CHAIN_GREETING).then_some(process)
 }
