@@ -50,6 +50,8 @@ DEV_BIN := $(abspath $(OUT))/dev-bin
 # The plugins are not position-independent, because the relocations at each start take 8 % of the time of an ADD.
 # overlay-agent and cnm-resolver, which receive packets, stay position-independent.
 NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
+# Builds the plugins. Further arguments are the compiler's options for the binary.
+BUILD_PLUGINS := $(NO_PIE) scripts/cargo-static rustc --release $(LOCKED) -p cnm --no-default-features --features plugins --bin cnm-plugins --
 # Builds the binaries other than the plugins. Both packages are always selected, so that their common dependencies have
 # the same features and are compiled once.
 BUILD_SMALL := scripts/cargo-static build --profile small $(LOCKED) -p cnm -p cnm-kubernetes --no-default-features --features cnm/agent
@@ -62,7 +64,7 @@ ALL_TESTS := $(LOCKED) --workspace --features privileged
 .DEFAULT_GOAL := all
 .PHONY: all demo demo-overlay demo-evpn demo-docker cluster quick test test-more test-without-root test-files test-slow test-released test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb dist test-arm64 install uninstall clean help
-.PHONY: soak cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules test-main-paths test-vm-main-paths needs-cargo needs-namespaces needs-root
+.PHONY: hot-functions soak cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules test-main-paths test-vm-main-paths needs-cargo needs-namespaces needs-root
 
 # These prerequisites come first, so that a target fails before it installs or builds anything.
 
@@ -80,7 +82,7 @@ needs-root: needs-cargo
 all: needs-cargo ## build all binaries in bin/
 	@scripts/install-packages build
 	@# Run both builds in parallel, because the last step of each uses only one CPU.
-	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm --no-default-features --features plugins --bin cnm-plugins & plugins=$$!; \
+	$(BUILD_PLUGINS) -C link-arg=-Tpackaging/hot-functions.ld & plugins=$$!; \
 	$(BUILD_SMALL) --bin cnm --bin cnm-resolver --bin overlay-agent; \
 	others=$$?; wait $$plugins && exit $$others
 	@triple=$$(scripts/static-target) && plugins="$(OUT)/$$triple/release/cnm-plugins" && \
@@ -279,6 +281,13 @@ bench: needs-root image ## measure, and write benches/results.md (root)
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm-benches --examples
 	$(CARGO) build $(ALL_TESTS) --examples --test overlay_cluster
 	@ENDPOINTS=$(ENDPOINTS) scripts/bench $(SECTIONS)
+
+# Find the functions of an ordinary ADD and DEL, which the linker puts side by side.
+hot-functions: needs-root
+	@scripts/install-packages build bench
+	$(BUILD_PLUGINS) -C strip=none
+	scripts/hot-functions "$(OUT)/$$(scripts/static-target)/release/cnm-plugins" >"$(OUT)/hot-functions.ld"
+	cp "$(OUT)/hot-functions.ld" packaging/hot-functions.ld
 
 # Measure one section of `make bench`.
 bench-rules bench-docker: bench
