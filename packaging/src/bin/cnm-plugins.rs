@@ -8,6 +8,9 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: multicall::Arena<{ 512 * 1024 }> = multicall::Arena::empty();
 
+// Makes cargo link again when the linker script has changed.
+const _: &[u8] = include_bytes!("../../hot-functions.ld");
+
 fn main() -> ExitCode {
     multicall::run()
 }
