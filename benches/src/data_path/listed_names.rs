@@ -18,8 +18,9 @@ use crate::traffic::{self, heading, row};
 
 /// The name of this benchmark case in the report.
 const CASE: &str = "names in allowTo";
+const ADDRESS_ENTRY: &str = "203.0.113.1:80";
 /// The compared lists: none, an address, a name and a wildcard.
-const ENTRIES: [Option<&str>; 4] = [None, Some("203.0.113.1:80"), Some("001.bench.test:80"), Some("*.bench.test:80")];
+const ENTRIES: [Option<&str>; 4] = [None, Some(ADDRESS_ENTRY), Some("001.bench.test:80"), Some("*.bench.test:80")];
 const ROUNDS: usize = 10;
 const QUERIES: usize = 500;
 /// The new addresses on each host, which stay below the rate limit.
@@ -34,7 +35,11 @@ pub fn run(ours: &Path) -> Result<String> {
         [ENTRIES; COPIES].as_flattened().iter().map(|entry| connect(ours, *entry)).collect::<Result<Vec<_>>>()?;
     let mut known: [Vec<Duration>; 4] = Default::default();
     for (index, site) in sites.iter().cycle().take(ROUNDS * sites.len()).enumerate() {
-        known[index % ENTRIES.len()].extend(ask(site, vec![1; QUERIES])?);
+        let kind = index % ENTRIES.len();
+        // A network whose list has only addresses forwards no query.
+        if ENTRIES[kind] != Some(ADDRESS_ENTRY) {
+            known[kind].extend(ask(site, vec![1; QUERIES])?);
+        }
     }
     let mut new: [Vec<Duration>; 2] = Default::default();
     for copy in sites.chunks(ENTRIES.len()) {
@@ -43,7 +48,8 @@ pub fn run(ours: &Path) -> Result<String> {
         }
     }
 
-    let [plain, _, name, wildcard] = known.map(|times| Sample::sequential(times).rate);
+    let [plain, _, name, wildcard] = known;
+    let [plain, name, wildcard] = [plain, name, wildcard].map(|times| Sample::sequential(times).rate);
     let [unlisted, listed] = new.map(Sample::sequential);
     let [median, slow] = [50, 99].map(|percent| listed.percentile(percent) - unlisted.percentile(percent));
     let mut table = format!(
