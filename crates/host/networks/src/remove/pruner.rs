@@ -339,7 +339,7 @@ fn gc_entry(container: &str, ifname: &str) -> Value {
 fn prepare_gc(runtime: &Runtime, network: &NetworkConfig, plugin: &Plugin) -> Result<Value, String> {
     // `disableGC` exists because GC disconnects any running container that is missing from the list of valid
     // attachments. With cnm's plugins, no container is missing, because cnm finds all their containers in the kernel.
-    // So obey `disableGC` only for other projects' plugins.
+    // The key `disableGC` therefore counts only for the plugins of other projects.
     if network.disable_gc && !runtime.is_own_plugin(&plugin.name) {
         return Err("the network sets disableGC".into());
     }
